@@ -34,10 +34,14 @@ const (
 // and broker CPU per GB until the cleaner checkpoints.
 func (b *bench) compactRow(servers []server, r *row) ([]figure, error) {
 	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
-		if err := b.alterConfig(s, kmsg.ConfigResourceTypeBroker, "", "log.cleaner.backoff.ms", cleanerWakeup); err != nil {
+		if err := b.alterConfig(s, kmsg.ConfigResourceTypeBroker, "", "log.cleaner.backoff.ms",
+			cleanerWakeup); err != nil {
 			return nil, err
 		}
-		settings := map[string]string{"cleanup.policy": "delete", "segment.bytes": strconv.Itoa(32 << 20), "min.cleanable.dirty.ratio": "0.01", "retention.ms": "-1"}
+		settings := map[string]string{
+			"cleanup.policy": "delete", "segment.bytes": strconv.Itoa(32 << 20), "min.cleanable.dirty.ratio": "0.01",
+			"retention.ms": "-1",
+		}
 		if err := b.createTopicWith(s, compactTopic, 1, settings); err != nil {
 			return nil, err
 		}
@@ -59,7 +63,8 @@ func (b *bench) compactRow(servers []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 		began := time.Now()
-		if err := b.alterConfig(s, kmsg.ConfigResourceTypeTopic, compactTopic, "cleanup.policy", "compact"); err != nil {
+		if err := b.alterConfig(s, kmsg.ConfigResourceTypeTopic, compactTopic, "cleanup.policy",
+			"compact"); err != nil {
 			return nil, err
 		}
 		if err := b.until("cleaned up to "+strconv.FormatInt(active, 10), func() (bool, error) {
@@ -80,7 +85,8 @@ func (b *bench) compactRow(servers []server, r *row) ([]figure, error) {
 		if after*2 > before {
 			return nil, fmt.Errorf("%d bytes of segments became %d: nothing was compacted", before, after)
 		}
-		return map[string]float64{"compacted": float64(before) / mega / took, "cpu": (end - cpu).Seconds() / (float64(before) / giga),
+		return map[string]float64{"compacted": float64(before) / mega / took,
+			"cpu":  (end - cpu).Seconds() / (float64(before) / giga),
 			"left": 100 * float64(after) / float64(before)}, b.deleteTopic(s, compactTopic)
 	})
 	return []figure{
@@ -93,8 +99,11 @@ func (b *bench) compactRow(servers []server, r *row) ([]figure, error) {
 
 // fillKeyed writes a deterministic sequence of keyed records.
 func (b *bench) fillKeyed(s server, l load) error {
-	codec := map[record.Codec]kgo.CompressionCodec{record.None: kgo.NoCompression(), record.LZ4: kgo.Lz4Compression(), record.Zstd: kgo.ZstdCompression()}[l.codec]
-	c, err := kgo.NewClient(kgo.SeedBrokers(s.addr()), kgo.ProducerBatchCompression(codec), kgo.ProducerBatchMaxBytes(compactBatch), kgo.DefaultProduceTopic(compactTopic),
+	codec := map[record.Codec]kgo.CompressionCodec{
+		record.None: kgo.NoCompression(), record.LZ4: kgo.Lz4Compression(), record.Zstd: kgo.ZstdCompression(),
+	}[l.codec]
+	c, err := kgo.NewClient(kgo.SeedBrokers(s.addr()), kgo.ProducerBatchCompression(codec),
+		kgo.ProducerBatchMaxBytes(compactBatch), kgo.DefaultProduceTopic(compactTopic),
 		kgo.MaxBufferedRecords(2000))
 	if err != nil {
 		return err
@@ -107,7 +116,9 @@ func (b *bench) fillKeyed(s server, l load) error {
 	}
 	failed := make(chan error, 1)
 	for n := 0; n < compactBytes; n += l.record {
-		r := &kgo.Record{Key: fmt.Appendf(nil, "customer-%07d", rng.IntN(compactKeys)), Value: values[rng.IntN(len(values))]}
+		r := &kgo.Record{
+			Key: fmt.Appendf(nil, "customer-%07d", rng.IntN(compactKeys)), Value: values[rng.IntN(len(values))],
+		}
 		c.Produce(b.ctx, r, func(_ *kgo.Record, err error) {
 			if err != nil {
 				select {

@@ -41,7 +41,8 @@ func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]f
 		defer stop()
 		all := sample{}
 		for _, s := range servers {
-			if err = errors.Join(b.createTopic(s, crowdTopics[0], partitions/2), b.createTopic(s, crowdTopics[1], partitions/2), b.awaitCoordinator(s)); err == nil {
+			if err = errors.Join(b.createTopic(s, crowdTopics[0], partitions/2),
+				b.createTopic(s, crowdTopics[1], partitions/2), b.awaitCoordinator(s)); err == nil {
 				all[s.name()], err = b.crowd(s, groups, members, partitions/members)
 			}
 			if err != nil {
@@ -74,10 +75,13 @@ func (b *bench) crowd(s server, groups, members, share int) (map[string]float64,
 	total, began := groups*members, time.Now()
 	for n := range total {
 		running.Go(func() {
-			end(c.member(ctx, fmt.Sprint("group-", n%groups), fmt.Sprintf("%022d", n), heartbeatInterval*time.Duration(n)/time.Duration(total)))
+			end(c.member(ctx, fmt.Sprint("group-", n%groups), fmt.Sprintf("%022d", n),
+				heartbeatInterval*time.Duration(n)/time.Duration(total)))
 		})
 	}
-	err := b.within("every member has its share", func() bool { return ctx.Err() != nil || c.satisfied.Load() == int64(total) })
+	err := b.within("every member has its share", func() bool {
+		return ctx.Err() != nil || c.satisfied.Load() == int64(total)
+	})
 	whole := time.Since(began)
 	c.takeLatencies()
 	before, errBefore := probe.CPU(s.pid())
@@ -91,7 +95,8 @@ func (b *bench) crowd(s server, groups, members, share int) (map[string]float64,
 	latencies := c.takeLatencies()
 	slices.Sort(latencies)
 	return map[string]float64{
-		"whole": ms(whole), "p99": ms(latencies[len(latencies)*99/100]), "cpu": 1000 * ms(after-before) / float64(len(latencies)), "memory": float64(peak) / mega,
+		"whole": ms(whole), "p99": ms(latencies[len(latencies)*99/100]),
+		"cpu": 1000 * ms(after-before) / float64(len(latencies)), "memory": float64(peak) / mega,
 	}, errors.Join(err, errBefore, errAfter, errPeak)
 }
 
@@ -105,7 +110,8 @@ func (c *crowd) takeLatencies() (taken []time.Duration) {
 // member joins after a wait and sends heartbeats until ctx ends. It acknowledges a new assignment at once.
 func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration) error {
 	req := &kmsg.ConsumerGroupHeartbeatRequest{
-		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: crowdTopics, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: crowdTopics,
+		Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
 	for owned, counted := 0, false; ; {
 		select {
@@ -117,7 +123,8 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 		if err != nil {
 			return fmt.Errorf("member %s of %s: %w", id, group, err)
 		}
-		req.MemberEpoch, req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.Topics = resp.MemberEpoch, -1, nil, nil
+		req.MemberEpoch, req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.Topics =
+			resp.MemberEpoch, -1, nil, nil
 		if wait = time.Duration(resp.HeartbeatIntervalMillis) * time.Millisecond; resp.Assignment == nil {
 			if owned == c.share && !counted {
 				c.satisfied.Add(1)
@@ -132,13 +139,16 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 		owned, wait, req.Topics = 0, 0, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		for _, t := range resp.Assignment.Topics {
 			owned += len(t.Partitions)
-			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: t.TopicID, Partitions: t.Partitions})
+			req.Topics = append(req.Topics,
+				kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: t.TopicID, Partitions: t.Partitions})
 		}
 	}
 }
 
 // heartbeat sends req and records its latency, including the wait for a connection.
-func (c *crowd) heartbeat(ctx context.Context, req *kmsg.ConsumerGroupHeartbeatRequest) (*kmsg.ConsumerGroupHeartbeatResponse, error) {
+func (c *crowd) heartbeat(
+	ctx context.Context, req *kmsg.ConsumerGroupHeartbeatRequest,
+) (*kmsg.ConsumerGroupHeartbeatResponse, error) {
 	began := time.Now()
 	var conn *probe.Conn
 	select {

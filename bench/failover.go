@@ -92,7 +92,8 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 			}
 			voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", id, m.cport))
 			formats = append(formats, func(voters string) error {
-				m.settings = []string{fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", m.Addr(), m.cport), "http.listen=" + m.httpAddr(),
+				m.settings = []string{fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", m.Addr(),
+					m.cport), "http.listen=" + m.httpAddr(),
 					fmt.Sprintf("node.id=%d", id), "cluster.id=bench", "controller.quorum.voters=" + voters}
 				return nil
 			})
@@ -104,7 +105,9 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 			}
 			voters = append(voters, fmt.Sprintf("%d@%s", id, n.ControllerAddr()))
 			formats = append(formats, func(voters string) error {
-				return n.Format(b.ctx, "c3RlbGUtYW5kLWthZmthQQ", append([]string{fmt.Sprintf("node.id=%d", id), "controller.quorum.voters=" + voters}, trioSettings...)...)
+				return n.Format(b.ctx, "c3RlbGUtYW5kLWthZmthQQ", append([]string{
+					fmt.Sprintf("node.id=%d", id), "controller.quorum.voters=" + voters,
+				}, trioSettings...)...)
 			})
 			c.members[i] = n
 		}
@@ -121,8 +124,12 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 		return nil, err
 	}
 	// Retry quickly so that client backoff does not distort the measurement.
-	c.client, err = kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }), kgo.DialTimeout(time.Second), kgo.ProducerLinger(0), kgo.DisableIdempotentWrite(), kgo.UnknownTopicRetries(-1))
+	c.client, err = kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.RetryBackoffFn(func(int) time.Duration {
+			return 20 * time.Millisecond
+		}), kgo.DialTimeout(time.Second), kgo.ProducerLinger(0), kgo.DisableIdempotentWrite(),
+		kgo.UnknownTopicRetries(-1))
 	if err == nil {
 		err = c.awaitHealthy(b.ctx)
 	}

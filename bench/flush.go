@@ -31,7 +31,9 @@ func (b *bench) flushRow(servers []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 		rate := float64(result.Requests) / result.Seconds
-		return map[string]float64{"requests": rate, "loop": rate / loop, "cpu": throughput(result)["cpu"]}, b.deleteTopic(s, "flush")
+		return map[string]float64{
+			"requests": rate, "loop": rate / loop, "cpu": throughput(result)["cpu"],
+		}, b.deleteTopic(s, "flush")
 	})
 	return []figure{
 		makeFigure("requests", "requests/s", samples).atLeast(3),

@@ -28,10 +28,19 @@ const (
 )
 
 var groupRows = []row{
-	{name: "groups: 100 members on three nodes, from the fencing of one to all partitions owned", section: sectionGroups, fixture: three, measure: (*bench).memberDeath},
-	{name: "groups: start to the first fetched offset, 1,000,000 offsets in one shard", section: sectionGroups, measure: (*bench).offsetsLoad},
+	{
+		name:    "groups: 100 members on three nodes, from the fencing of one to all partitions owned",
+		section: sectionGroups, fixture: three, measure: (*bench).memberDeath,
+	},
+	{
+		name: "groups: start to the first fetched offset, 1,000,000 offsets in one shard", section: sectionGroups,
+		measure: (*bench).offsetsLoad,
+	},
 	{name: "groups: 50,000 of one member", section: sectionGroups, measure: crowdRow(50_000, 1, 4)},
-	{name: "groups: one of 10,000 members and partitions", section: sectionGroups, measure: crowdRow(1, 10_000, 10_000)},
+	{
+		name: "groups: one of 10,000 members and partitions", section: sectionGroups,
+		measure: crowdRow(1, 10_000, 10_000),
+	},
 }
 
 // A groupMember is a franz-go client in a KIP-848 group.
@@ -66,7 +75,8 @@ func (m *groupMember) join(addr, topic string) (*kgo.Client, error) {
 			m.owned.Add(int32(sign * len(changed[topic])))
 		}
 	}
-	return kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic), kgo.ServerSideBalancer(), kgo.WithHooks(m),
+	return kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic),
+		kgo.ServerSideBalancer(), kgo.WithHooks(m),
 		kgo.OnPartitionsAssigned(counts(1)), kgo.OnPartitionsRevoked(counts(-1)), kgo.OnPartitionsLost(counts(-1)),
 		kgo.Dialer(func(ctx context.Context, network, host string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, network, host)
@@ -144,7 +154,8 @@ func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 		}
 	}
 	for _, s := range servers {
-		if err := errors.Join(b.createTopic(s, "read", partitions), b.awaitCoordinator(s), commitAll(s, names, "read", partitions)); err != nil {
+		if err := errors.Join(b.createTopic(s, "read", partitions), b.awaitCoordinator(s),
+			commitAll(s, names, "read", partitions)); err != nil {
 			return nil, err
 		}
 	}
@@ -152,7 +163,9 @@ func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 		s.kill()
 		began := time.Now()
 		err := errors.Join(s.exec(), b.within("the last offset fetched", func() bool {
-			resp, ok := requestOnce(s, &kmsg.OffsetFetchRequest{Version: 7, Group: names[groups-1]}).(*kmsg.OffsetFetchResponse)
+			resp, ok := requestOnce(s, &kmsg.OffsetFetchRequest{
+				Version: 7, Group: names[groups-1],
+			}).(*kmsg.OffsetFetchResponse)
 			return ok && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == partitions
 		}))
 		took := time.Since(began)
@@ -186,7 +199,8 @@ func (b *bench) awaitCoordinator(s server) error {
 		n++
 		name := fmt.Sprint("any-", n)
 		requestOnce(s, &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: name})
-		if resp, ok := requestOnce(s, &kmsg.OffsetFetchRequest{Version: 7, Group: name}).(*kmsg.OffsetFetchResponse); ok && resp.ErrorCode == 0 {
+		if resp, ok := requestOnce(s,
+			&kmsg.OffsetFetchRequest{Version: 7, Group: name}).(*kmsg.OffsetFetchResponse); ok && resp.ErrorCode == 0 {
 			loaded[coordinator.PartitionOf(name, groupShards)] = true
 		}
 		return len(loaded) == groupShards
@@ -204,7 +218,9 @@ func commitAll(s server, groups []string, topic string, partitions int32) error 
 		offsets.Partitions = append(offsets.Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: p, Offset: 1})
 	}
 	for _, group := range groups {
-		resp, err := conn.Request(&kmsg.OffsetCommitRequest{Version: 8, Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{offsets}})
+		resp, err := conn.Request(&kmsg.OffsetCommitRequest{
+			Version: 8, Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{offsets},
+		})
 		if err != nil {
 			return err
 		}

@@ -30,7 +30,9 @@ func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
 	leader := quorum.LeaderID%3 + 1
 	topic := kmsg.CreateTopicsRequestTopic{Topic: "many", NumPartitions: -1, ReplicationFactor: -1}
 	for p := range int32(manyLeaderships) {
-		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: []int32{leader, (leader+p%2)%3 + 1}})
+		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{
+			Partition: p, Replicas: []int32{leader, (leader+p%2)%3 + 1},
+		})
 	}
 	// The trio's client refreshes metadata 50 times a second, which is significant load at this size.
 	client, err := kgo.NewClient(append(c.client.Opts(), kgo.MetadataMinAge(250*time.Millisecond))...)
@@ -47,7 +49,9 @@ func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
 	}
 
 	since := time.Now()
-	made, err := (&kmsg.CreateTopicsRequest{TimeoutMillis: 120_000, Topics: []kmsg.CreateTopicsRequestTopic{topic}}).RequestWith(ctx, client)
+	made, err := (&kmsg.CreateTopicsRequest{
+		TimeoutMillis: 120_000, Topics: []kmsg.CreateTopicsRequestTopic{topic},
+	}).RequestWith(ctx, client)
 	if err == nil {
 		err = kerr.ErrorForCode(made.Topics[0].ErrorCode)
 	}

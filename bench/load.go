@@ -57,14 +57,19 @@ func generator(job replay.Job) (*exec.Cmd, error) {
 }
 
 func (l load) job(kind string, s server, topic string) replay.Job {
-	return replay.Job{Kind: kind, Addr: s.addr(), PID: s.pid(), Topic: topic, Partitions: l.partitions, RecordSize: l.record, BatchSize: l.batch,
+	return replay.Job{Kind: kind, Addr: s.addr(), PID: s.pid(), Topic: topic, Partitions: l.partitions,
+		RecordSize: l.record, BatchSize: l.batch,
 		Codec: l.codec, Acks: l.acks, Conns: l.conns, Rate: l.rate}
 }
 
 // inTurn warms each server up with the row's own load, then measures them round by round, in alternating order.
-func (b *bench) inTurn(servers []server, r *row, measure func(s server, round int) (map[string]float64, error)) ([]sample, error) {
+func (b *bench) inTurn(
+	servers []server, r *row, measure func(s server, round int) (map[string]float64, error),
+) ([]sample, error) {
 	for _, s := range servers {
-		if err := warmUp(s.name(), func(round int) (map[string]float64, error) { return measure(s, round) }); err != nil {
+		if err := warmUp(s.name(), func(round int) (map[string]float64, error) {
+			return measure(s, round)
+		}); err != nil {
 			return nil, err
 		}
 	}
@@ -102,7 +107,8 @@ const mega, giga = 1e6, 1e9
 // throughput converts a result to the report's units.
 func throughput(r *replay.Result) map[string]float64 {
 	return map[string]float64{
-		"rate": float64(r.Bytes) / mega / r.Seconds, "cpu": r.BrokerCPU / (float64(r.Bytes) / giga), "generator": 100 * r.OwnCPU / r.Seconds,
+		"rate": float64(r.Bytes) / mega / r.Seconds, "cpu": r.BrokerCPU / (float64(r.Bytes) / giga),
+		"generator": 100 * r.OwnCPU / r.Seconds,
 	}
 }
 
@@ -148,7 +154,8 @@ func (b *bench) produceRow(servers []server, r *row) ([]figure, error) {
 			}
 		}
 	}
-	return append(r.throughputFigures(samples), makeFigure("generator", "generator, % of its core", samples).plain()), nil
+	return append(r.throughputFigures(samples), makeFigure("generator", "generator, % of its core", samples).plain()),
+		nil
 }
 
 // fill writes the data for the consume rows.
@@ -262,7 +269,9 @@ func (b *bench) bareSendfile(s server, topic string) (rate float64, err error) {
 		return 0, err
 	}
 	go func() { _, _ = io.Copy(io.Discard, out) }()
-	result, err := b.replayed(replay.Job{Kind: replay.Discard, Addr: strings.TrimSpace(string(addr[:n])), Seconds: b.seconds / 2})
+	result, err := b.replayed(replay.Job{
+		Kind: replay.Discard, Addr: strings.TrimSpace(string(addr[:n])), Seconds: b.seconds / 2,
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -281,13 +290,17 @@ func (b *bench) latencyRow(servers []server, r *row) ([]figure, error) {
 		if err != nil {
 			return nil, err
 		}
-		values := map[string]float64{"p50": result.P50, "p99": result.P99, "p99.9": result.P999, "cpu": result.BrokerCPU / (float64(result.Bytes) / giga)}
+		values := map[string]float64{
+			"p50": result.P50, "p99": result.P99, "p99.9": result.P999,
+			"cpu": result.BrokerCPU / (float64(result.Bytes) / giga),
+		}
 		return values, b.deleteTopic(s, "latency")
 	})
 	if err != nil {
 		return nil, err
 	}
-	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost), makeFigure("p99.9", "p99.9", samples),
+	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost),
+		makeFigure("p99.9", "p99.9", samples),
 		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost)}, nil
 }
 
@@ -307,7 +320,8 @@ func (b *bench) profiled(s *stele, row string) (finish func()) {
 
 func (s *stele) takeProfile(path string, seconds int) error {
 	time.Sleep(200 * time.Millisecond) // let the generator start
-	resp, err := http.Get("http://127.0.0.1:" + strconv.Itoa(s.http) + "/debug/pprof/profile?seconds=" + strconv.Itoa(seconds))
+	resp, err := http.Get("http://127.0.0.1:" + strconv.Itoa(s.http) + "/debug/pprof/profile?seconds=" +
+		strconv.Itoa(seconds))
 	if err != nil {
 		return err
 	}

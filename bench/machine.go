@@ -28,7 +28,8 @@ type machine struct {
 }
 
 func (m machine) String() string {
-	return fmt.Sprintf("%d cores (%s), %d MB of memory, Linux %s, %s, %s, Apache Kafka %s, Stele %s", m.Cores, m.CPU, m.Memory, m.Kernel, m.Go, m.JVM, m.Kafka, m.Stele)
+	return fmt.Sprintf("%d cores (%s), %d MB of memory, Linux %s, %s, %s, Apache Kafka %s, Stele %s", m.Cores, m.CPU,
+		m.Memory, m.Kernel, m.Go, m.JVM, m.Kafka, m.Stele)
 }
 
 func thisMachine() machine {

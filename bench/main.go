@@ -124,7 +124,8 @@ func (b *bench) run(rep *report) (err error) {
 			continue
 		}
 		if mode.fixture == bound && runtime.NumCPU() < 2 {
-			fmt.Fprintln(os.Stderr, "only one CPU: skipping rows that pin the broker and the generator to separate CPUs")
+			fmt.Fprintln(os.Stderr,
+				"only one CPU: skipping rows that pin the broker and the generator to separate CPUs")
 			continue
 		}
 		if err := b.measure(rows, mode.fixture, mode.cpu, rep); err != nil {

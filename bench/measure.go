@@ -32,7 +32,9 @@ func (b *bench) startup(_ []server, _ *row) ([]figure, error) {
 }
 
 // fresh measures newly started servers in each round.
-func (b *bench) fresh(servers []server, measure func(s server, round int) (map[string]float64, error)) ([]sample, error) {
+func (b *bench) fresh(
+	servers []server, measure func(s server, round int) (map[string]float64, error),
+) ([]sample, error) {
 	var samples []sample
 	for round := range b.rounds {
 		s := sample{}
@@ -101,7 +103,8 @@ func (b *bench) memory(_ []server, _ *row) ([]figure, error) {
 	}
 	samples := []sample{s}
 	return []figure{
-		makeFigure("idle", "idle RSS, MB", samples).atMost(1.0 / 8), makeFigure("connection", "KB per idle connection", samples),
+		makeFigure("idle", "idle RSS, MB", samples).atMost(1.0 / 8),
+		makeFigure("connection", "KB per idle connection", samples),
 		makeFigure("partition", "KB per partition", samples),
 	}, nil
 }

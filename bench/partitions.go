@@ -26,7 +26,10 @@ const (
 // partition.
 func (b *bench) manyRow(_ []server, _ *row) ([]figure, error) {
 	samples, err := b.cleanRestarts(b.servers(-1), restartPartitions)
-	return []figure{makeFigure("start", "ms", samples).atMost(1.0 / 5), makeFigure("partition", "KB per idle partition", samples).atMost(1.0 / 4)}, err
+	return []figure{
+		makeFigure("start", "ms", samples).atMost(1.0 / 5),
+		makeFigure("partition", "KB per idle partition", samples).atMost(1.0 / 4),
+	}, err
 }
 
 // mostRow is manyRow with 20,000 partitions, for Stele only.
@@ -85,7 +88,10 @@ func (b *bench) restartsOf(s server, partitions int, samples []sample) error {
 		if err != nil {
 			return err
 		}
-		one[s.name()] = map[string]float64{"start": ms(took), "partition": float64(rss-empty) / 1e3 / float64(partitions), "files": float64(len(handles))}
+		one[s.name()] = map[string]float64{
+			"start": ms(took), "partition": float64(rss-empty) / 1e3 / float64(partitions),
+			"files": float64(len(handles)),
+		}
 	}
 	return nil
 }

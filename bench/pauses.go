@@ -37,26 +37,33 @@ func (b *bench) ackLatencies(c *trio, topic string, meanwhile func() error) (map
 		<-tick
 		sent := time.Now()
 		answers.Add(1)
-		client.Produce(b.ctx, &kgo.Record{Partition: i % pausePartitions, Value: value}, func(_ *kgo.Record, err error) {
-			defer answers.Done()
-			if waited = append(waited, ms(time.Since(sent))); err != nil {
-				failure = err
-			}
-		})
+		client.Produce(b.ctx, &kgo.Record{Partition: i % pausePartitions, Value: value},
+			func(_ *kgo.Record, err error) {
+				defer answers.Done()
+				if waited = append(waited, ms(time.Since(sent))); err != nil {
+					failure = err
+				}
+			})
 	}
 	answers.Wait()
 	slices.Sort(waited)
-	return map[string]float64{"p50": median(waited), "p99": waited[len(waited)*99/100], "longest": slices.Max(waited)}, errors.Join(<-happened, failure)
+	return map[string]float64{
+		"p50": median(waited), "p99": waited[len(waited)*99/100], "longest": slices.Max(waited),
+	}, errors.Join(<-happened, failure)
 }
 
 func (b *bench) steadyLatency(_ []server, r *row) ([]figure, error) {
-	samples, err := b.warmTrios(r, pausePartitions, ledByEach[:1], func(c *trio, topics []string) (map[string]float64, error) {
-		return b.ackLatencies(c, topics[0], func() error {
-			time.Sleep(time.Duration(b.seconds * float64(time.Second)))
-			return nil
+	samples, err := b.warmTrios(r, pausePartitions, ledByEach[:1],
+		func(c *trio, topics []string) (map[string]float64, error) {
+			return b.ackLatencies(c, topics[0], func() error {
+				time.Sleep(time.Duration(b.seconds * float64(time.Second)))
+				return nil
+			})
 		})
-	})
-	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(0.5), makeFigure("longest", "longest", samples)}, err
+	return []figure{
+		makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(0.5),
+		makeFigure("longest", "longest", samples),
+	}, err
 }
 
 // leaderFault measures produce latency while the leader, which is not the active controller, fails, is replaced and
@@ -68,16 +75,19 @@ func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
 			return nil, err
 		}
 		id := quorum.LeaderID%3 + 1
-		return b.withTopics(c, pausePartitions, [][]int32{ledFrom(id)}, func(topics []string) (map[string]float64, error) {
-			replaced := func() (bool, error) {
-				req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topics[0]}}}
-				resp, err := req.RequestWith(b.ctx, c.client.Broker(int(quorum.LeaderID)))
-				return err == nil && resp.Topics[0].Partitions[0].Leader != id, nil
-			}
-			return b.ackLatencies(c, topics[0], func() error {
-				return errors.Join(away(c.members[id-1]), b.until("another leader", replaced), back(c.members[id-1]), c.awaitHealthy(b.ctx))
+		return b.withTopics(c, pausePartitions, [][]int32{ledFrom(id)},
+			func(topics []string) (map[string]float64, error) {
+				replaced := func() (bool, error) {
+					req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topics[0]}}}
+					resp, err := req.RequestWith(b.ctx, c.client.Broker(int(quorum.LeaderID)))
+					return err == nil && resp.Topics[0].Partitions[0].Leader != id, nil
+				}
+				return b.ackLatencies(c, topics[0], func() error {
+					return errors.Join(away(c.members[id-1]), b.until("another leader", replaced),
+						back(c.members[id-1]),
+						c.awaitHealthy(b.ctx))
+				})
 			})
-		})
 	})
 }
 

@@ -24,12 +24,20 @@ import (
 // replicatedRows returns the three-node rows. Those that restart a node come last because they leave a cold JVM.
 func replicatedRows() []row {
 	rows := []row{
-		{name: "18 partitions, a connection to each broker, batch 16 KiB", section: sectionReplicated, measure: (*bench).replicatedProduce,
-			load: load{partitions: 6, conns: 3}, targets: targets{cpuAtMost: 0.6, rateAtLeast: 1}},
-		{name: "one partition, one connection, batch 16 KiB, 5 in flight", section: sectionReplicated, measure: (*bench).replicatedProduce,
-			load: load{partitions: 1, conns: 1}, targets: targets{cpuAtMost: 0.6, rateAtLeast: 3}},
-		{name: "transactions of 1,000 records of 1 KiB, one producer", section: sectionReplicated, measure: (*bench).transactions, load: load{record: 1 << 10}},
-		{name: "transactions of 1,000 records of 100 B, one producer", section: sectionReplicated, measure: (*bench).transactions, load: load{record: 100}},
+		{name: "18 partitions, a connection to each broker, batch 16 KiB", section: sectionReplicated,
+			measure: (*bench).replicatedProduce,
+			load:    load{partitions: 6, conns: 3}, targets: targets{cpuAtMost: 0.6, rateAtLeast: 1}},
+		{name: "one partition, one connection, batch 16 KiB, 5 in flight", section: sectionReplicated,
+			measure: (*bench).replicatedProduce,
+			load:    load{partitions: 1, conns: 1}, targets: targets{cpuAtMost: 0.6, rateAtLeast: 3}},
+		{
+			name: "transactions of 1,000 records of 1 KiB, one producer", section: sectionReplicated,
+			measure: (*bench).transactions, load: load{record: 1 << 10},
+		},
+		{
+			name: "transactions of 1,000 records of 100 B, one producer", section: sectionReplicated,
+			measure: (*bench).transactions, load: load{record: 100},
+		},
 		{name: "a new replica catches up", section: sectionReplicated, measure: (*bench).catchUp},
 		{name: "all is well", section: sectionPauses, measure: (*bench).steadyLatency},
 		{name: "the leader hangs until its session ends", section: sectionPauses, measure: (*bench).leaderHangs},
@@ -48,16 +56,22 @@ func ledFrom(leader int32) []int32 { return []int32{leader, leader%3 + 1, (leade
 // ledByEach has one assignment per preferred leader.
 var ledByEach = [][]int32{ledFrom(1), ledFrom(2), ledFrom(3)}
 
-// withTopics measures on new topics, one for each list of replicas, in which every partition has replicated a first record.
-func (b *bench) withTopics(c *trio, partitions int, replicas [][]int32, measure func(topics []string) (map[string]float64, error)) (map[string]float64, error) {
+// withTopics measures on new topics, one for each list of replicas, in which every partition has replicated a first
+// record.
+func (b *bench) withTopics(
+	c *trio, partitions int, replicas [][]int32, measure func(topics []string) (map[string]float64, error),
+) (map[string]float64, error) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	var topics []string
 	var first []*kgo.Record
 	for _, brokers := range replicas {
 		c.topics++
-		t := kmsg.CreateTopicsRequestTopic{Topic: fmt.Sprint("replicated", c.topics), NumPartitions: -1, ReplicationFactor: -1}
+		t := kmsg.CreateTopicsRequestTopic{
+			Topic: fmt.Sprint("replicated", c.topics), NumPartitions: -1, ReplicationFactor: -1,
+		}
 		for p := range int32(partitions) {
-			t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: brokers})
+			t.ReplicaAssignment = append(t.ReplicaAssignment,
+				kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: brokers})
 			first = append(first, &kgo.Record{Topic: t.Topic, Partition: p})
 		}
 		req.Topics, topics = append(req.Topics, t), append(topics, t.Topic)
@@ -93,7 +107,9 @@ func (b *bench) withTopics(c *trio, partitions int, replicas [][]int32, measure 
 }
 
 // warmTrios measures the clusters warm, each time on new topics.
-func (b *bench) warmTrios(r *row, partitions int, replicas [][]int32, measure func(c *trio, topics []string) (map[string]float64, error)) ([]sample, error) {
+func (b *bench) warmTrios(
+	r *row, partitions int, replicas [][]int32, measure func(c *trio, topics []string) (map[string]float64, error),
+) ([]sample, error) {
 	once := func(c *trio, round int) (map[string]float64, error) {
 		return b.withTopics(c, partitions, replicas, func(topics []string) (map[string]float64, error) {
 			for i, m := range c.members {
@@ -133,31 +149,34 @@ func (c *trio) costOf(work func(*replay.Result) error) (map[string]float64, erro
 
 // produceJob replays batches of 16 KiB on one connection.
 func produceJob(leader member, topic string, partitions int, seconds float64, bytes int64) replay.Job {
-	return replay.Job{Kind: replay.Produce, Addr: leader.Addr(), Topic: topic, Partitions: partitions, RecordSize: 1 << 10, BatchSize: 16 << 10,
+	return replay.Job{Kind: replay.Produce, Addr: leader.Addr(), Topic: topic, Partitions: partitions,
+		RecordSize: 1 << 10, BatchSize: 16 << 10,
 		Acks: -1, Conns: 1, Seconds: seconds, Bytes: bytes}
 }
 
 // replicatedProduce replays to one leader per connection. Bytes are counted once, not per replica.
 func (b *bench) replicatedProduce(_ []server, r *row) ([]figure, error) {
-	samples, err := b.warmTrios(r, r.load.partitions, ledByEach[:r.load.conns], func(c *trio, topics []string) (map[string]float64, error) {
-		return c.costOf(func(total *replay.Result) error {
-			var generators errgroup.Group
-			results := make([]*replay.Result, len(topics))
-			for i, topic := range topics {
-				generators.Go(func() (err error) {
-					results[i], err = replayOn(produceJob(c.members[i], topic, r.load.partitions, b.seconds, b.bytes/2/int64(len(topics))), -1)
+	samples, err := b.warmTrios(r, r.load.partitions, ledByEach[:r.load.conns],
+		func(c *trio, topics []string) (map[string]float64, error) {
+			return c.costOf(func(total *replay.Result) error {
+				var generators errgroup.Group
+				results := make([]*replay.Result, len(topics))
+				for i, topic := range topics {
+					generators.Go(func() (err error) {
+						results[i], err = replayOn(produceJob(c.members[i], topic, r.load.partitions, b.seconds,
+							b.bytes/2/int64(len(topics))), -1)
+						return err
+					})
+				}
+				if err := generators.Wait(); err != nil {
 					return err
-				})
-			}
-			if err := generators.Wait(); err != nil {
-				return err
-			}
-			for _, one := range results {
-				total.Bytes, total.Seconds = total.Bytes+one.Bytes, max(total.Seconds, one.Seconds)
-			}
-			return nil
+				}
+				for _, one := range results {
+					total.Bytes, total.Seconds = total.Bytes+one.Bytes, max(total.Seconds, one.Seconds)
+				}
+				return nil
+			})
 		})
-	})
 	return r.throughputFigures(samples)[:2], err
 }
 
@@ -193,7 +212,8 @@ func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 		return c.costOf(func(total *replay.Result) (err error) {
-			for began := time.Now(); err == nil && total.Seconds < b.seconds; total.Seconds = time.Since(began).Seconds() {
+			for began := time.Now(); err == nil &&
+				total.Seconds < b.seconds; total.Seconds = time.Since(began).Seconds() {
 				err = commit()
 				total.Requests++
 				total.Bytes += perTransaction * int64(len(value))
@@ -201,7 +221,10 @@ func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
 			return err
 		})
 	})
-	return []figure{makeFigure("cpu", "broker CPU s/GB", samples).atMost(0.6), makeFigure("requests", "transactions/s", samples).atLeast(1.5)}, err
+	return []figure{
+		makeFigure("cpu", "broker CPU s/GB", samples).atMost(0.6),
+		makeFigure("requests", "transactions/s", samples).atLeast(1.5),
+	}, err
 }
 
 // catchUp measures a new replica's replication rate against a plain copy of the same file.
@@ -215,7 +238,8 @@ func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 		if err != nil {
 			return nil, err
 		}
-		if _, err := kadm.NewClient(c.client).AlterPartitionAssignments(b.ctx, kadm.AlterPartitionAssignmentsReq{topics[0]: {0: {1, 2}}}); err != nil {
+		if _, err := kadm.NewClient(c.client).AlterPartitionAssignments(b.ctx,
+			kadm.AlterPartitionAssignmentsReq{topics[0]: {0: {1, 2}}}); err != nil {
 			return nil, err
 		}
 		has := int64(0)
@@ -239,10 +263,12 @@ func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 		values["bare"] = values["rate"] / (float64(size) / mega / bare.Seconds())
 		return values, err
 	})
-	return append(r.throughputFigures(samples)[:2], makeFigure("bare", "fraction of plain copy rate", samples).steleAtLeast(0.7)), err
+	return append(r.throughputFigures(samples)[:2],
+		makeFigure("bare", "fraction of plain copy rate", samples).steleAtLeast(0.7)), err
 }
 
-// bareCopy sends a file over loopback into another, which it removes again. The bytes stay in the kernel (sendfile, splice).
+// bareCopy sends a file over loopback into another, which it removes again. The bytes stay in the kernel (sendfile,
+// splice).
 func bareCopy(from, to string) (size int64, took time.Duration, err error) {
 	source, err := os.Open(from)
 	if err != nil {

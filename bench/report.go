@@ -144,7 +144,10 @@ func (r *report) add(of row, figures []figure) {
 // markdown writes one table per section. Ratios that miss their target are bold.
 func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
-	for _, section := range []string{sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess, sectionReplicated, sectionPauses, sectionCluster, sectionGroups} {
+	for _, section := range []string{
+		sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess,
+		sectionReplicated, sectionPauses, sectionCluster, sectionGroups,
+	} {
 		var rows []rowReport
 		var columns []figure
 		for _, row := range r.Rows {

@@ -18,8 +18,12 @@ func TestReport(t *testing.T) {
 	rep := &report{}
 	of := row{name: "produce", section: sectionProduce}
 	rep.add(of, []figure{makeFigure("rate", "MB/s", samples[:1])})
-	rep.add(of, []figure{makeFigure("rate", "MB/s", samples).atLeast(2.5), makeFigure("cpu", "CPU s/GB", samples).atMost(0.6)})
-	rep.add(row{name: "alone", section: sectionProduce}, []figure{makeFigure("rate", "MB/s", []sample{{"stele": {"rate": 5}}})})
+	rep.add(of, []figure{
+		makeFigure("rate", "MB/s", samples).atLeast(2.5), makeFigure("cpu", "CPU s/GB", samples).atMost(0.6),
+	})
+	rep.add(row{name: "alone", section: sectionProduce}, []figure{
+		makeFigure("rate", "MB/s", []sample{{"stele": {"rate": 5}}}),
+	})
 	var out strings.Builder
 	rep.markdown(&out)
 	for _, want := range []string{

@@ -58,16 +58,34 @@ const (
 
 func allRows(every bool) []row {
 	rows := []row{
-		{name: "start: empty directory to first acknowledged write", section: sectionProcess, quick: true, measure: (*bench).startup},
+		{
+			name: "start: empty directory to first acknowledged write", section: sectionProcess, quick: true,
+			measure: (*bench).startup,
+		},
 		{name: "start: kill -9 to first acknowledged write", section: sectionProcess, measure: (*bench).restart},
-		{name: "memory: idle, per connection, per partition", section: sectionProcess, quick: true, measure: (*bench).memory},
-		{name: "clean restart with 8,000 partitions: to the first acknowledged write, memory", section: sectionProcess, measure: (*bench).manyRow},
+		{
+			name: "memory: idle, per connection, per partition", section: sectionProcess, quick: true,
+			measure: (*bench).memory,
+		},
+		{
+			name:    "clean restart with 8,000 partitions: to the first acknowledged write, memory",
+			section: sectionProcess, measure: (*bench).manyRow,
+		},
 		{name: "clean restart with 20,000 partitions, Stele alone", section: sectionProcess, measure: (*bench).mostRow},
 	}
 	rows = append(append(rows, replicatedRows()...),
-		row{name: "kill -9 of the active controller to the next created topic", section: sectionCluster, fixture: three, measure: (*bench).controllerFailover},
-		row{name: fmt.Sprintf("kill -9 of a broker to an acknowledged write in each of the partitions it led (of %d)", failoverPartitions), section: sectionCluster, fixture: three, measure: (*bench).brokerDeath})
-	rows = append(rows, row{name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster, measure: (*bench).leaderships})
+		row{
+			name: "kill -9 of the active controller to the next created topic", section: sectionCluster, fixture: three,
+			measure: (*bench).controllerFailover,
+		},
+		row{
+			name: fmt.Sprintf("kill -9 of a broker to an acknowledged write in each of the partitions it led (of %d)",
+				failoverPartitions), section: sectionCluster, fixture: three, measure: (*bench).brokerDeath,
+		})
+	rows = append(rows, row{
+		name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster,
+		measure: (*bench).leaderships,
+	})
 	rows = append(rows, groupRows...)
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
@@ -76,7 +94,8 @@ func allRows(every bool) []row {
 		return l
 	}
 	produce := func(l load, quick bool) {
-		rows = append(rows, row{name: "produce " + l.String(), section: sectionProduce, fixture: bound, quick: quick, load: l,
+		rows = append(rows, row{name: "produce " + l.String(), section: sectionProduce, fixture: bound, quick: quick,
+			load:    l,
 			targets: targets{cpuAtMost: 0.6, rateAtLeast: 1.5, memoryAtMost: 0.2}, measure: (*bench).produceRow})
 	}
 	codecs := []record.Codec{record.None, record.LZ4, record.Zstd}
@@ -99,13 +118,17 @@ func allRows(every bool) []row {
 		for _, size := range []int{1 << 10, 100} {
 			for _, codec := range codecs {
 				for _, conns := range []int{1, 64} {
-					produce(with(func(l *load) { l.record, l.codec, l.conns = size, codec, conns }), conns == 1 && size == 1<<10)
+					produce(with(func(l *load) {
+						l.record, l.codec, l.conns = size, codec, conns
+					}), conns == 1 && size == 1<<10)
 				}
 			}
 		}
 		for _, conns := range []int{1, 64} {
 			for _, partitions := range []int{1, 500} {
-				produce(with(func(l *load) { l.partitions, l.conns, l.batch = partitions, conns, batchFor(partitions) }), conns == 64)
+				produce(with(func(l *load) {
+					l.partitions, l.conns, l.batch = partitions, conns, batchFor(partitions)
+				}), conns == 64)
 			}
 			produce(with(func(l *load) { l.acks, l.conns = 1, conns }), false)
 		}
@@ -121,16 +144,23 @@ func allRows(every bool) []row {
 		produce(with(func(l *load) { l.batch, l.conns = 0, conns }), conns == 64)
 	}
 	durable := with(func(l *load) { l.batch, l.conns = 0, 64 })
-	rows = append(rows, row{name: "flush.messages=1 " + durable.String(), section: sectionFlush, fixture: bound, quick: true, load: durable,
+	rows = append(rows, row{name: "flush.messages=1 " + durable.String(), section: sectionFlush, fixture: bound,
+		quick: true, load: durable,
 		targets: targets{memoryAtMost: 0.2}, measure: (*bench).flushRow})
 	for _, codec := range []record.Codec{record.None, record.LZ4} {
-		rows = append(rows, row{name: fmt.Sprintf("compaction, %s, 1 partition of 384 MB, 100,000 keys", codecName(codec)), section: sectionCompact, fixture: bound,
-			quick: codec == record.None, load: with(func(l *load) { l.partitions, l.record, l.codec = 1, 512, codec }), targets: targets{cpuAtMost: 0.6, memoryAtMost: 0.2},
+		rows = append(rows, row{name: fmt.Sprintf("compaction, %s, 1 partition of 384 MB, 100,000 keys",
+			codecName(codec)), section: sectionCompact, fixture: bound,
+			quick: codec == record.None, load: with(func(l *load) { l.partitions, l.record, l.codec = 1, 512, codec }),
+			targets: targets{cpuAtMost: 0.6, memoryAtMost: 0.2},
 			measure: (*bench).compactRow})
 	}
-	consume := func(name string, groups int, codec record.Codec, quick bool, measure func(*bench, []server, *row) ([]figure, error)) {
-		rows = append(rows, row{name: fmt.Sprintf("consume %s, %s, groups=%d", name, codecName(codec), groups), section: sectionConsume, fixture: bound,
-			quick: quick, load: with(func(l *load) { l.conns, l.codec = groups, codec }), targets: targets{cpuAtMost: 0.6, rateAtLeast: 1.5}, measure: measure})
+	consume := func(
+		name string, groups int, codec record.Codec, quick bool, measure func(*bench, []server, *row) ([]figure, error),
+	) {
+		rows = append(rows, row{name: fmt.Sprintf("consume %s, %s, groups=%d", name, codecName(codec), groups),
+			section: sectionConsume, fixture: bound,
+			quick: quick, load: with(func(l *load) { l.conns, l.codec = groups, codec }),
+			targets: targets{cpuAtMost: 0.6, rateAtLeast: 1.5}, measure: measure})
 	}
 	for _, groups := range []int{1, 10} {
 		consume("hot", groups, record.None, groups == 1, (*bench).hotRow)
@@ -138,12 +168,15 @@ func allRows(every bool) []row {
 		consume("hot", groups, record.Zstd, false, (*bench).hotRow)
 	}
 	for _, rate := range []int{200, 1000, 5000} {
-		rows = append(rows, row{name: fmt.Sprintf("replayed, %d records/s of 1 KiB", rate), section: sectionLatency, fixture: bound, quick: rate == 1000,
-			load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1, rate: rate}, targets: targets{cpuAtMost: 0.6, p99AtMost: 0.5}, measure: (*bench).latencyRow})
+		rows = append(rows, row{name: fmt.Sprintf("replayed, %d records/s of 1 KiB", rate), section: sectionLatency,
+			fixture: bound, quick: rate == 1000,
+			load:    load{partitions: 1, record: 1 << 10, conns: 1, acks: -1, rate: rate},
+			targets: targets{cpuAtMost: 0.6, p99AtMost: 0.5}, measure: (*bench).latencyRow})
 	}
 
 	tool := func(name string, l load, quick bool, measure func(*bench, []server, *row) ([]figure, error)) {
-		rows = append(rows, row{name: name + " " + l.String(), section: sectionTools, fixture: free, quick: quick, load: l,
+		rows = append(rows, row{name: name + " " + l.String(), section: sectionTools, fixture: free, quick: quick,
+			load:    l,
 			targets: targets{cpuAtMost: 0.6, rateAtLeast: 1}, measure: measure})
 	}
 	producer := (*bench).producerPerformance
@@ -155,8 +188,10 @@ func allRows(every bool) []row {
 	tool("ProducerPerformance", with(func(l *load) { l.partitions = 500 }), false, producer)
 	tool("ProducerPerformance", with(func(l *load) { l.batch = 1000 << 10 }), false, producer)
 	tool("ConsumerPerformance", base, true, (*bench).consumerPerformance)
-	rows = append(rows, row{name: "EndToEndLatency, a record of 1 KiB at a time", section: sectionLatency, fixture: free, quick: false,
-		load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1}, targets: targets{p99AtMost: 0.5}, measure: (*bench).endToEnd})
+	rows = append(rows, row{name: "EndToEndLatency, a record of 1 KiB at a time", section: sectionLatency,
+		fixture: free, quick: false,
+		load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1}, targets: targets{p99AtMost: 0.5},
+		measure: (*bench).endToEnd})
 	return rows
 }
 
@@ -190,5 +225,6 @@ func (l load) String() string {
 	if l.acks < 0 {
 		acks = "all"
 	}
-	return fmt.Sprintf("%s, %s, acks=%s, partitions=%d, connections=%d, batch %s", size(l.record), codecName(l.codec), acks, l.partitions, l.conns, batch)
+	return fmt.Sprintf("%s, %s, acks=%s, partitions=%d, connections=%d, batch %s", size(l.record), codecName(l.codec),
+		acks, l.partitions, l.conns, batch)
 }

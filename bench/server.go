@@ -151,7 +151,8 @@ func (s *stele) httpAddr() string {
 
 func (s *stele) exec() error {
 	return s.start(exec.Command(s.b.stele, "serve", "--data-dir", filepath.Join(s.dir, "data"),
-		"--set", fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", s.port, s.cport), "--set", "http.listen="+s.httpAddr(), "--set", deleteSoon))
+		"--set", fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", s.port, s.cport), "--set",
+		"http.listen="+s.httpAddr(), "--set", deleteSoon))
 }
 
 type kafka struct {

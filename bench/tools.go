@@ -61,8 +61,10 @@ func (b *bench) producerPerformance(servers []server, r *row) ([]figure, error) 
 		if err := b.createTopic(s, "tool", r.load.partitions); err != nil {
 			return nil, err
 		}
-		out, cpu, err := b.tool(s, "ProducerPerformance", "--bootstrap-server", s.addr(), "--topic", "tool", "--num-records", strconv.Itoa(records),
-			"--record-size", strconv.Itoa(r.load.record), "--throughput", "-1", "--command-property", "acks="+acks, "compression.type="+codecName(r.load.codec),
+		out, cpu, err := b.tool(s, "ProducerPerformance", "--bootstrap-server", s.addr(), "--topic", "tool",
+			"--num-records", strconv.Itoa(records),
+			"--record-size", strconv.Itoa(r.load.record), "--throughput", "-1", "--command-property", "acks="+acks,
+			"compression.type="+codecName(r.load.codec),
 			"batch.size="+strconv.Itoa(max(r.load.batch, 16<<10)))
 		if err != nil {
 			return nil, err
@@ -80,7 +82,9 @@ func (b *bench) producerPerformance(servers []server, r *row) ([]figure, error) 
 			return nil, err
 		}
 		bytes := float64(records * r.load.record)
-		return map[string]float64{"rate": rate * float64(r.load.record) / mega, "cpu": cpu / (bytes / giga)}, b.deleteTopic(s, "tool")
+		return map[string]float64{
+			"rate": rate * float64(r.load.record) / mega, "cpu": cpu / (bytes / giga),
+		}, b.deleteTopic(s, "tool")
 	})
 	if err != nil {
 		return nil, err
@@ -103,7 +107,8 @@ func (b *bench) consumerPerformance(servers []server, r *row) ([]figure, error) 
 		for _, end := range ends {
 			records += end
 		}
-		out, cpu, err := b.tool(s, "ConsumerPerformance", "--bootstrap-server", s.addr(), "--topic", "tool", "--num-records", strconv.FormatInt(records, 10),
+		out, cpu, err := b.tool(s, "ConsumerPerformance", "--bootstrap-server", s.addr(), "--topic", "tool",
+			"--num-records", strconv.FormatInt(records, 10),
 			"--group", fmt.Sprintf("bench-%d", round), "--hide-header", "--timeout", "30000")
 		if err != nil {
 			return nil, err
@@ -117,7 +122,9 @@ func (b *bench) consumerPerformance(servers []server, r *row) ([]figure, error) 
 		if err != nil {
 			return nil, err
 		}
-		return map[string]float64{"rate": rate * (1 << 20) / mega, "cpu": cpu / (float64(records*int64(r.load.record)) / giga)}, nil
+		return map[string]float64{
+			"rate": rate * (1 << 20) / mega, "cpu": cpu / (float64(records*int64(r.load.record)) / giga),
+		}, nil
 	})
 	if err != nil {
 		return nil, err
@@ -140,7 +147,8 @@ func (b *bench) endToEnd(servers []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 		const records = 5000
-		out, cpu, err := b.tool(s, "EndToEndLatency", s.addr(), "tool", strconv.Itoa(records), "all", strconv.Itoa(r.load.record))
+		out, cpu, err := b.tool(s, "EndToEndLatency", s.addr(), "tool", strconv.Itoa(records), "all",
+			strconv.Itoa(r.load.record))
 		if err != nil {
 			return nil, err
 		}
@@ -159,6 +167,8 @@ func (b *bench) endToEnd(servers []server, r *row) ([]figure, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost), makeFigure("p99.9", "p99.9", samples),
-		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost), makeFigure("mean", "mean", samples)}, nil
+	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost),
+		makeFigure("p99.9", "p99.9", samples),
+		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost),
+		makeFigure("mean", "mean", samples)}, nil
 }

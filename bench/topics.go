@@ -69,7 +69,8 @@ func (b *bench) deleteTopic(s server, topic string) error {
 	}
 	defer conn.Close()
 	req := kmsg.NewPtrDeleteTopicsRequest()
-	req.Version, req.TimeoutMillis, req.TopicNames = 5, int32(adminTimeout/time.Millisecond), append(req.TopicNames, topic)
+	req.Version, req.TimeoutMillis, req.TopicNames =
+		5, int32(adminTimeout/time.Millisecond), append(req.TopicNames, topic)
 	resp, err := conn.Request(req)
 	if err != nil {
 		return err

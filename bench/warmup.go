@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	// firstWarmUpRound is the number of the first warm-up round. Later ones count down; measured rounds count up from 0.
+	// firstWarmUpRound is the number of the first warm-up round. Later ones count down; measured rounds count up from
+	// 0.
 	firstWarmUpRound = -1
 	// warmUpWindow is the number of rounds whose median is compared. A JVM that shares its core with its compiler
 	// improves in steps with plateaus of two or three rounds, so the window must be longer than that.

@@ -88,7 +88,9 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 			g.onFenced(codeError(resp.ErrorCode))
 		case codeFencedInstanceID:
 			g.onFenced(codeError(resp.ErrorCode))
-			return nil, &GroupError{g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode)}
+			return nil, &GroupError{
+				g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode),
+			}
 		default:
 			if retriable(resp.ErrorCode) || resp.ErrorCode == codeRebalanceInProgress {
 				return nil, codeError(resp.ErrorCode)
@@ -120,7 +122,9 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	}
 	balancer := balancers[name]
 	if balancer == nil {
-		return nil, &GroupError{g.c.o.GroupID, "join", fmt.Errorf("the group selected assignor %q, which this member did not offer", name)}
+		return nil, &GroupError{
+			g.c.o.GroupID, "join", fmt.Errorf("the group selected assignor %q, which this member did not offer", name),
+		}
 	}
 	if joined.LeaderID == joined.MemberID {
 		shares, err := p.computeAssignment(g, balancer, joined)
@@ -152,7 +156,9 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 }
 
 // computeAssignment runs the assignor on the group leader, which from then on watches the topics of all members.
-func (p *classic) computeAssignment(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
+func (p *classic) computeAssignment(
+	g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinGroupResponse,
+) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members := joined.Members
 	slices.SortFunc(members, func(a, b kmsg.JoinGroupResponseMember) int {
 		switch {

@@ -105,7 +105,9 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...*Record) error 
 //
 // A Position does not identify its topic. Once this consumer has seen a topic recreated or restored, a position beyond
 // the current one therefore fails with [ErrStalePosition]; call Seek first to skip records deliberately.
-func (c *Consumer) CommitPositions(ctx context.Context, positions map[TopicPartition]Position, opts ...CommitOption) error {
+func (c *Consumer) CommitPositions(
+	ctx context.Context, positions map[TopicPartition]Position, opts ...CommitOption,
+) error {
 	return c.commit(ctx, opts, func(_ commitOptions, bound map[TopicPartition]boundPosition) {
 		for tp, pos := range positions {
 			bound[tp] = boundPosition{Position: pos}
@@ -151,7 +153,8 @@ func (c *Consumer) prepare(
 		}
 		consumed := false
 		switch at := p.m.history.epochBefore(to.Offset); {
-		case p.m.has && to.Offset == p.m.pos.Offset && (!to.Epoch.known || to.Epoch == p.m.pos.Epoch) && p.m.pos.Epoch.known:
+		case p.m.has && to.Offset == p.m.pos.Offset && (!to.Epoch.known || to.Epoch == p.m.pos.Epoch) &&
+			p.m.pos.Epoch.known:
 			to.Epoch, consumed = p.m.pos.Epoch, p.m.known
 		case !at.known || to.Offset > p.m.pos.Offset:
 		case !to.Epoch.known, to.Epoch == at:
@@ -185,7 +188,8 @@ func (c *Consumer) prepare(
 		c.stats.CommitsWithoutEpoch++
 		if !c.warned[tp] {
 			c.warned[tp] = true
-			c.log.Warn("committing an offset without a leader epoch; the next owner cannot detect log truncation", "group", c.o.GroupID, "topic", tp.Topic, "partition", tp.Partition, "offset", e.Offset)
+			c.log.Warn("committing an offset without a leader epoch; the next owner cannot detect log truncation",
+				"group", c.o.GroupID, "topic", tp.Topic, "partition", tp.Partition, "offset", e.Offset)
 		}
 	}
 	return entries, nil
@@ -376,7 +380,8 @@ func (c *Consumer) sendOnce(
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
-		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = tp.Partition, e.Offset, toWire(e.Epoch), kmsg.StringPtr(e.metadata)
+		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata =
+			tp.Partition, e.Offset, toWire(e.Epoch), kmsg.StringPtr(e.metadata)
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	resp, err := req.RequestWith(ctx, c.client)
@@ -471,14 +476,17 @@ func (c *Consumer) fetchCommitted(
 }
 
 // requestCommitted fetches the committed offsets of newly assigned partitions.
-func (c *Consumer) requestCommitted(ctx context.Context, requests []pendingRequest) (map[TopicPartition]offsetResponse, error) {
+func (c *Consumer) requestCommitted(
+	ctx context.Context, requests []pendingRequest,
+) (map[TopicPartition]offsetResponse, error) {
 	ids := map[TopicPartition][16]byte{}
 	for _, a := range requests {
 		ids[a.p.tp] = a.q.id
 	}
 	responses, err := c.fetchCommitted(ctx, ids)
 	for tp, a := range responses {
-		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch || a.code == codeFencedMemberEpoch {
+		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch ||
+			a.code == codeFencedMemberEpoch {
 			a.err = codeError(a.code) // retry until the rebalance in progress completes
 			responses[tp] = a
 		}

@@ -91,9 +91,11 @@ func New(o Options) (*Consumer, error) {
 	}
 	c := &Consumer{
 		o: o, log: o.Logger,
-		wake: make(chan struct{}, 1), ready: make(chan struct{}, 1), jobs: make(chan job), polled: make(chan struct{}, 1), committer: make(chan struct{}, 1),
-		parts: map[TopicPartition]*partition{}, cluster: newCluster(), fetchers: map[int32]*fetcher{}, versions: map[int32]int16{},
-		warned: map[TopicPartition]bool{}, idleSince: time.Now(), lastCommit: time.Now(),
+		wake: make(chan struct{}, 1), ready: make(chan struct{}, 1), jobs: make(chan job),
+		polled: make(chan struct{}, 1), committer: make(chan struct{}, 1),
+		parts: map[TopicPartition]*partition{}, cluster: newCluster(), fetchers: map[int32]*fetcher{},
+		versions: map[int32]int16{},
+		warned:   map[TopicPartition]bool{}, idleSince: time.Now(), lastCommit: time.Now(),
 		changes: make(chan struct{}), stats: Stats{Resets: map[Cause]int64{}},
 		released: map[TopicPartition]boundPosition{},
 	}
@@ -107,7 +109,8 @@ func New(o Options) (*Consumer, error) {
 	versions.SetMaxKeyVersion(kmsg.OffsetFetch.Int16(), topicIDVersion)
 	maxResponse := int32(min(max(100<<20, int64(o.FetchMaxBytes)*3/2), 1<<30)) // the client allows at most 1 GiB
 	options := []kgo.Opt{
-		kgo.SeedBrokers(o.BootstrapServers...), kgo.ClientID(o.ClientID), kgo.SoftwareNameAndVersion("stele-consumer", "1"),
+		kgo.SeedBrokers(o.BootstrapServers...), kgo.ClientID(o.ClientID),
+		kgo.SoftwareNameAndVersion("stele-consumer", "1"),
 		kgo.MaxVersions(versions), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
 		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(maxResponse),
 	}
@@ -406,8 +409,10 @@ func (c *Consumer) report(ev ResetEvent) {
 	if ev.Cause == CauseSeek || ev.Cause == CauseNoCommit && ev.Group == "" {
 		level = slog.LevelInfo
 	}
-	args := []any{"topic", ev.Topic, "partition", ev.Partition, "from", ev.From.String(), "to", ev.To.String(), "cause", string(ev.Cause), "policy", ev.Policy.String(),
-		"logStart", ev.LogStart.String(), "logEnd", ev.LogEnd.String(), "leader", ev.Leader, "leaderEpoch", ev.LeaderEpoch.String()}
+	args := []any{"topic", ev.Topic, "partition", ev.Partition, "from", ev.From.String(), "to", ev.To.String(), "cause",
+		string(ev.Cause), "policy", ev.Policy.String(),
+		"logStart", ev.LogStart.String(), "logEnd", ev.LogEnd.String(), "leader", ev.Leader, "leaderEpoch",
+		ev.LeaderEpoch.String()}
 	if ev.Group != "" {
 		args = append(args, "group", ev.Group)
 	}

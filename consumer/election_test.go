@@ -30,9 +30,12 @@ func newLaggingPair(t *testing.T, nodes []*node, first, all int) *laggingPair {
 		seeds = append(seeds, n.addr)
 	}
 	c := &laggingPair{t: t, nodes: nodes}
-	c.client, c.admin = clientOf(t, kgo.SeedBrokers(seeds...), kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.ProducerBatchMaxBytes(1000), kgo.RetryTimeout(testTimeout))
+	c.client, c.admin = clientOf(t, kgo.SeedBrokers(seeds...), kgo.RequiredAcks(kgo.LeaderAck()),
+		kgo.DisableIdempotentWrite(), kgo.ProducerBatchMaxBytes(1000), kgo.RetryTimeout(testTimeout))
 	yes, one := "true", "1"
-	c.topic = created(t, c.admin, 1, 2, map[string]*string{"unclean.leader.election.enable": &yes, "min.insync.replicas": &one})
+	c.topic = created(t, c.admin, 1, 2, map[string]*string{
+		"unclean.leader.election.enable": &yes, "min.insync.replicas": &one,
+	})
 	p := c.detail()
 	c.leader = int(p.Leader)
 	for _, id := range p.Replicas {
@@ -93,7 +96,8 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 	var mu sync.Mutex
 	var events []ResetEvent
 	open := func(group string) *Consumer {
-		return opened(t, Options{BootstrapServers: seeds, GroupID: group, Reset: ResetEarliest, DisableAutoCommit: true, MetadataMaxAge: time.Second,
+		return opened(t, Options{BootstrapServers: seeds, GroupID: group, Reset: ResetEarliest, DisableAutoCommit: true,
+			MetadataMaxAge: time.Second,
 			OnReset: func(ev ResetEvent) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -129,7 +133,9 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Commit as some other clients do: without an epoch, or with the current leader's.
-	if err := c.admin.CommitAllOffsets(ctx, blind.o.GroupID, kadm.Offsets{c.topic: {0: {Topic: c.topic, At: 120, LeaderEpoch: -1}}}); err != nil {
+	if err := c.admin.CommitAllOffsets(ctx, blind.o.GroupID, kadm.Offsets{
+		c.topic: {0: {Topic: c.topic, At: 120, LeaderEpoch: -1}},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	closed(t, member)
@@ -154,7 +160,9 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 	select {
 	case record := <-polling:
 		mu.Lock()
-		if len(events) != 1 || events[0].Cause != CauseTruncated || events[0].From != Known(Position{120, Known[int32](0)}) || events[0].To != Known(Position{90, Known[int32](0)}) || events[0].AtMost {
+		if len(events) != 1 || events[0].Cause != CauseTruncated ||
+			events[0].From != Known(Position{120, Known[int32](0)}) ||
+			events[0].To != Known(Position{90, Known[int32](0)}) || events[0].AtMost {
 			t.Errorf("events %v", events)
 		}
 		events = nil
@@ -209,7 +217,8 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 	y := newTally()
 	var mu sync.Mutex
 	var moved []ResetEvent
-	o := Options{BootstrapServers: seeds, GroupID: freshName("group"), Topics: []string{topic}, Reset: ResetEarliest, Assignors: []Assignor{CooperativeStickyAssignor}, AutoCommitInterval: 200 * time.Millisecond,
+	o := Options{BootstrapServers: seeds, GroupID: freshName("group"), Topics: []string{topic}, Reset: ResetEarliest,
+		Assignors: []Assignor{CooperativeStickyAssignor}, AutoCommitInterval: 200 * time.Millisecond,
 		OnReset: func(ev ResetEvent) {
 			if ev.Cause != CauseNoCommit {
 				mu.Lock()

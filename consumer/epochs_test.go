@@ -71,7 +71,9 @@ func TestE093_resumes_at_the_truncation_offset(t *testing.T) {
 		t.Fatalf("events %v", events)
 	}
 	ev := events[0]
-	if ev.Cause != CauseTruncated || ev.From != Known(Position{1000, Known[int32](5)}) || ev.To != Known(Position{900, Known[int32](5)}) || ev.Divergent != Known[int64](900) || ev.AtMost || ev.Repeated != 100 || ev.LeaderEpoch != Known[int32](6) || ev.Leader != 2 {
+	if ev.Cause != CauseTruncated || ev.From != Known(Position{1000, Known[int32](5)}) ||
+		ev.To != Known(Position{900, Known[int32](5)}) || ev.Divergent != Known[int64](900) || ev.AtMost ||
+		ev.Repeated != 100 || ev.LeaderEpoch != Known[int32](6) || ev.Leader != 2 {
 		t.Errorf("event %+v", ev)
 	}
 	if n := strings.Count(r.logged(), "level=WARN"); n != 1 || !strings.Contains(r.logged(), "cause=truncated") {
@@ -85,7 +87,8 @@ func TestE093_resumes_at_the_truncation_offset(t *testing.T) {
 	s.elected([]epochEntry{{5, 0}, {6, 900}}, 1200)
 	err := r.fails()
 	var cut *LogTruncationError
-	if !errors.As(err, &cut) || cut.Position != (Position{1000, Known[int32](5)}) || cut.Divergent != Known(Position{900, Known[int32](5)}) || cut.TopicPartition != tp0 {
+	if !errors.As(err, &cut) || cut.Position != (Position{1000, Known[int32](5)}) ||
+		cut.Divergent != Known(Position{900, Known[int32](5)}) || cut.TopicPartition != tp0 {
 		t.Fatalf("error %#v", err)
 	}
 	var out *OffsetOutOfRangeError
@@ -112,7 +115,8 @@ func TestE094_epoch_unknown_to_the_leader(t *testing.T) {
 	if got := r.upTo(2000); got[0] != "0@4" {
 		t.Errorf("from %s", got[0])
 	}
-	if ev := r.happened(); len(ev) != 1 || ev[0].Cause != CauseTruncated || ev[0].Divergent.known || ev[0].LogStart != Known[int64](0) || ev[0].LogEnd != Known[int64](2000) {
+	if ev := r.happened(); len(ev) != 1 || ev[0].Cause != CauseTruncated || ev[0].Divergent.known ||
+		ev[0].LogStart != Known[int64](0) || ev[0].LogEnd != Known[int64](2000) {
 		t.Errorf("events %+v", ev)
 	}
 	s, r = at1000(t, func(o *Options) { reset(o, ResetNone) })
@@ -190,7 +194,8 @@ func TestE097_validation_is_retried(t *testing.T) {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
 			t.Parallel()
 			s, r := at1000(t, nil)
-			if err := r.CommitPositions(t.Context(), map[TopicPartition]Position{tp0: {500, Known[int32](5)}}); err != nil {
+			if err := r.CommitPositions(t.Context(),
+				map[TopicPartition]Position{tp0: {500, Known[int32](5)}}); err != nil {
 				t.Fatal(err)
 			}
 			refuse := make(chan struct{})
@@ -331,7 +336,9 @@ func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
 	// OFFSET_OUT_OF_RANGE from the leader is diagnosed before any reset. At position 1000, a log start of 1500 causes a
 	// below-log-start reset, a log end of 800 causes epoch validation, and a log of [0,2000) causes a retry.
 	t.Parallel()
-	begin := func(t *testing.T, policy ResetPolicy, c scriptedCommit, l func(*scriptedLog)) (*scriptedCluster, *reader) {
+	begin := func(
+		t *testing.T, policy ResetPolicy, c scriptedCommit, l func(*scriptedLog),
+	) (*scriptedCluster, *reader) {
 		s := script(t, 1)
 		s.set(func() {
 			l(s.logs[0])
@@ -350,7 +357,9 @@ func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
 			t.Errorf("from %s", got[0])
 		}
 		ev := r.happened()
-		if len(ev) != 1 || ev[0].Cause != CauseBelowLogStart || ev[0].Skipped != 500 || ev[0].LogStart != Known[int64](1500) || ev[0].LogEnd != Known[int64](2000) || ev[0].To != Known(Position{1500, Known[int32](6)}) {
+		if len(ev) != 1 || ev[0].Cause != CauseBelowLogStart || ev[0].Skipped != 500 ||
+			ev[0].LogStart != Known[int64](1500) || ev[0].LogEnd != Known[int64](2000) ||
+			ev[0].To != Known(Position{1500, Known[int32](6)}) {
 			t.Errorf("events %+v", ev)
 		}
 		_, r = begin(t, ResetNearest, scriptedCommit{1000, 5, ""}, short)
@@ -359,15 +368,19 @@ func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
 		}
 		_, r = begin(t, ResetNone, scriptedCommit{1000, 5, ""}, short)
 		var out *OffsetOutOfRangeError
-		if err := r.fails(); !errors.As(err, &out) || errors.As(err, new(*LogTruncationError)) || out.LogStart != Known[int64](1500) || out.LogEnd != Known[int64](2000) {
+		if err := r.fails(); !errors.As(err, &out) || errors.As(err, new(*LogTruncationError)) ||
+			out.LogStart != Known[int64](1500) || out.LogEnd != Known[int64](2000) {
 			t.Errorf("none: %v", err)
 		}
 	})
 	t.Run("cut", func(t *testing.T) {
 		t.Parallel()
 		// The commit has no epoch, so only the fetch detects the problem.
-		_, r := begin(t, ResetNearest, scriptedCommit{1000, -1, ""}, func(l *scriptedLog) { l.elect(1, 6, []epochEntry{{5, 0}}, 800) })
-		if ev := r.awaitEvents(1); ev[0].Cause != CauseAboveLogEnd || ev[0].To != Known(Position{800, Known[int32](6)}) {
+		_, r := begin(t, ResetNearest, scriptedCommit{1000, -1, ""}, func(l *scriptedLog) {
+			l.elect(1, 6, []epochEntry{{5, 0}}, 800)
+		})
+		if ev := r.awaitEvents(1); ev[0].Cause != CauseAboveLogEnd ||
+			ev[0].To != Known(Position{800, Known[int32](6)}) {
 			t.Errorf("events %+v", ev)
 		}
 		s, r := at1000(t, nil)
@@ -376,7 +389,8 @@ func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
 			s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 800)
 		})
 		ev := r.awaitEvents(1)
-		if ev[0].Cause != CauseTruncated || ev[0].To != Known(Position{800, Known[int32](5)}) || ev[0].LogEnd != Known[int64](800) {
+		if ev[0].Cause != CauseTruncated || ev[0].To != Known(Position{800, Known[int32](5)}) ||
+			ev[0].LogEnd != Known[int64](800) {
 			t.Errorf("events %+v", ev)
 		}
 		if got := s.noted("epoch"); !slices.Contains(got, "epoch 0/5 5 at 1") {
@@ -452,7 +466,10 @@ func TestE101_by_duration(t *testing.T) {
 func TestE101_invalid_durations(t *testing.T) {
 	// A missing, negative or malformed by_duration value is a configuration error.
 	t.Parallel()
-	for text, want := range map[string]time.Duration{"P7D": 7 * 24 * time.Hour, "PT0S": 0, "P1DT2H3M4.5S": 26*time.Hour + 3*time.Minute + 4500*time.Millisecond, "pt1h": time.Hour} {
+	for text, want := range map[string]time.Duration{
+		"P7D": 7 * 24 * time.Hour, "PT0S": 0, "P1DT2H3M4.5S": 26*time.Hour + 3*time.Minute + 4500*time.Millisecond,
+		"pt1h": time.Hour,
+	} {
 		p, err := ParseResetPolicy("by_duration:" + text)
 		if err != nil || p.back != want {
 			t.Errorf("%s: %v, %v", text, p.back, err)
@@ -461,7 +478,11 @@ func TestE101_invalid_durations(t *testing.T) {
 			t.Errorf("%s: written as %s: %v", text, p, err)
 		}
 	}
-	for _, text := range []string{"by_duration", "by_duration:", "by_duration:-PT1H", "by_duration:PT-1H", "by_duration:1h", "by_duration:P", "by_duration:PT", "by_duration:P1H", "by_duration:PT1D", "by_duration:PT1.5H", "by_duration:PTS", "by_duration:P1000000D", "newest", ""} {
+	for _, text := range []string{
+		"by_duration", "by_duration:", "by_duration:-PT1H", "by_duration:PT-1H", "by_duration:1h", "by_duration:P",
+		"by_duration:PT", "by_duration:P1H", "by_duration:PT1D", "by_duration:PT1.5H", "by_duration:PTS",
+		"by_duration:P1000000D", "newest", "",
+	} {
 		o := Options{}
 		if err := o.Set("auto.offset.reset", text); err == nil {
 			t.Errorf("%q: %v", text, o.Reset)
@@ -612,7 +633,8 @@ func TestE105_commits_carry_epochs(t *testing.T) {
 	}
 	committed(700, 6, "mine")
 	var none *NoEpochError
-	if err := r.CommitPositions(t.Context(), bare(900)); !errors.As(err, &none) || !reflect.DeepEqual(none.Partitions, []TopicPartition{tp0}) {
+	if err := r.CommitPositions(t.Context(), bare(900)); !errors.As(err, &none) ||
+		!reflect.DeepEqual(none.Partitions, []TopicPartition{tp0}) {
 		t.Errorf("an offset that was not consumed: %v", err)
 	}
 	committed(700, 6, "mine")
@@ -629,7 +651,8 @@ func TestE105_commits_carry_epochs(t *testing.T) {
 		t.Errorf("warned %d times", n)
 	}
 	var foreign *NotAssignedError
-	if err := r.CommitPositions(t.Context(), map[TopicPartition]Position{{"t", 7}: {Offset: 1, Epoch: Known[int32](1)}}); !errors.As(err, &foreign) {
+	if err := r.CommitPositions(t.Context(),
+		map[TopicPartition]Position{{"t", 7}: {Offset: 1, Epoch: Known[int32](1)}}); !errors.As(err, &foreign) {
 		t.Errorf("a partition that is not assigned: %v", err)
 	}
 }

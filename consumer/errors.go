@@ -50,7 +50,8 @@ type OffsetOutOfRangeError struct {
 
 // Error implements the error interface.
 func (e *OffsetOutOfRangeError) Error() string {
-	return fmt.Sprintf("consumer: position %v of %s is out of range: the log holds [%v, %v)", e.Position, e.TopicPartition, e.LogStart, e.LogEnd)
+	return fmt.Sprintf("consumer: position %v of %s is out of range: the log holds [%v, %v)", e.Position,
+		e.TopicPartition, e.LogStart, e.LogEnd)
 }
 
 // NoOffsetError reports that a partition has no committed offset and the reset policy is [ResetNone]. The partition is
@@ -112,7 +113,8 @@ type NoEpochError struct{ Partitions []TopicPartition }
 
 // Error implements the error interface.
 func (e *NoEpochError) Error() string {
-	return "consumer: no epoch is known for the offsets of " + join(e.Partitions) + "; commit records or positions, or pass WithoutEpoch"
+	return "consumer: no epoch is known for the offsets of " + join(e.Partitions) +
+		"; commit records or positions, or pass WithoutEpoch"
 }
 
 // CommitError lists the partitions for which a commit failed. The other partitions of the commit may have succeeded.

@@ -11,7 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/consumer"
-	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it a result from before a change of the node is taken from the cache
+	// what is built and run: without it a result from before a change of the node is taken from the cache
+	_ "github.com/stelelog/stele/internal/cli"
 )
 
 // written creates a topic with the given records on the shared node and returns the node's address.
@@ -26,7 +27,8 @@ func written(topic string, values ...string) (broker string) {
 	}
 	defer client.Close()
 	for _, v := range values {
-		if err := client.ProduceSync(context.Background(), &kgo.Record{Topic: topic, Value: []byte(v)}).FirstErr(); err != nil {
+		if err := client.ProduceSync(context.Background(),
+			&kgo.Record{Topic: topic, Value: []byte(v)}).FirstErr(); err != nil {
 			log.Fatal(err)
 		}
 	}

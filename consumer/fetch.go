@@ -132,7 +132,9 @@ func (c *Consumer) fetchFrom(f *fetcher) {
 
 // nextFetch returns the next Fetch request. If req is nil, pause is the time until one is due, or 0 if there is nothing
 // to fetch.
-func (c *Consumer) nextFetch(f *fetcher, now time.Time) (req *kmsg.FetchRequest, tags map[TopicPartition]fetchTag, pause time.Duration) {
+func (c *Consumer) nextFetch(
+	f *fetcher, now time.Time,
+) (req *kmsg.FetchRequest, tags map[TopicPartition]fetchTag, pause time.Duration) {
 	tags, behind := c.fetchable(f.node, now)
 	if len(tags) == 0 {
 		return nil, nil, 0
@@ -363,10 +365,13 @@ func (c *Consumer) parseFetch(tags map[TopicPartition]fetchTag, resp *kmsg.Fetch
 				for i, a := range p.AbortedTransactions {
 					aborted[i] = abortedTransaction{a.ProducerID, a.FirstOffset}
 				}
-				slices.SortFunc(aborted, func(a, b abortedTransaction) int { return int(max(-1, min(1, a.first-b.first))) })
+				slices.SortFunc(aborted, func(a, b abortedTransaction) int {
+					return int(max(-1, min(1, a.first-b.first)))
+				})
 				var next int64
 				var epoch int32
-				x.chunks, next, epoch, x.at, x.err = read(p.RecordBatches, tag.offset, aborted, c.o.Isolation == ReadCommitted, !c.o.SkipCRCs)
+				x.chunks, next, epoch, x.at, x.err = read(p.RecordBatches, tag.offset, aborted,
+					c.o.Isolation == ReadCommitted, !c.o.SkipCRCs)
 				x.result.records, x.result.next = len(x.chunks) > 0, Position{next, fromWire(epoch)}
 			}
 			pieces = append(pieces, x)

@@ -252,7 +252,8 @@ func (g *group) notifyLost(lost []TopicPartition) {
 
 // onFenced drops the member ID and the assignment after the coordinator has removed the member.
 func (g *group) onFenced(cause error) {
-	g.c.log.Warn("member removed from the group; assigned partitions lost", "group", g.c.o.GroupID, "member", g.id, "cause", cause)
+	g.c.log.Warn("member removed from the group; assigned partitions lost", "group", g.c.o.GroupID, "member", g.id,
+		"cause", cause)
 	g.id = ""
 	if lost := g.lose(); len(lost) > 0 {
 		g.notifyLost(lost)

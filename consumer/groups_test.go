@@ -117,13 +117,18 @@ func TestGroupDistributesPartitions(t *testing.T) {
 	// with its epoch.
 	t.Parallel()
 	addr := sharedNode(t)
-	for _, assignors := range [][]Assignor{{RangeAssignor}, {RoundRobinAssignor}, {StickyAssignor}, {CooperativeStickyAssignor}, nil} {
+	for _, assignors := range [][]Assignor{
+		{RangeAssignor}, {RoundRobinAssignor}, {StickyAssignor}, {CooperativeStickyAssignor}, nil,
+	} {
 		t.Run(fmt.Sprint(assignors), func(t *testing.T) {
 			t.Parallel()
 			client, admin := clientOf(t, kgo.SeedBrokers(addr))
 			topic := created(t, admin, 4, 1, nil)
 			group, y := freshName("group"), newTally()
-			o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Assignors: assignors, Reset: ResetEarliest}
+			o := Options{
+				BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Assignors: assignors,
+				Reset: ResetEarliest,
+			}
 			produced(t, client, topic, 4, 0, 400)
 			a := join1(t, o, y)
 			eventually(t, "the first 400", func() bool { return y.all(400) })
@@ -162,7 +167,11 @@ func TestSubscriptionByPattern(t *testing.T) {
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
 	one := created(t, admin, 1, 1, nil)
 	y := newTally()
-	m := join1(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), TopicPattern: regexp.MustCompile(one + "(-more)?"), Reset: ResetEarliest, MetadataMaxAge: 100 * time.Millisecond}, y)
+	m := join1(t, Options{
+		BootstrapServers: []string{addr}, GroupID: freshName("group"),
+		TopicPattern: regexp.MustCompile(one + "(-more)?"), Reset: ResetEarliest,
+		MetadataMaxAge: 100 * time.Millisecond,
+	}, y)
 	produced(t, client, one, 1, 0, 10)
 	eventually(t, "the first topic", func() bool { return y.all(10) })
 	if _, err := admin.CreateTopic(t.Context(), 1, 1, nil, one+"-more"); err != nil {
@@ -188,7 +197,10 @@ func TestCommitWhenPartitionsAreRevoked(t *testing.T) {
 	group := freshName("group")
 	var a *Consumer
 	revoked := make(chan error, 10)
-	o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Reset: ResetEarliest, DisableAutoCommit: true, MaxPollRecords: 10, HeartbeatInterval: 100 * time.Millisecond}
+	o := Options{
+		BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Reset: ResetEarliest,
+		DisableAutoCommit: true, MaxPollRecords: 10, HeartbeatInterval: 100 * time.Millisecond,
+	}
 	first := o
 	first.OnRevoked = func(ctx context.Context, partitions []TopicPartition) { revoked <- a.Commit(ctx) }
 	a = opened(t, first)
@@ -237,7 +249,9 @@ func TestCommitWhenPartitionsAreRevoked(t *testing.T) {
 	})
 	gone := TopicPartition{topic, 1 - a.Assignment()[0].Partition}
 	var foreign *NotAssignedError
-	if err := a.CommitPositions(t.Context(), map[TopicPartition]Position{gone: {1, Known[int32](0)}}); !errors.As(err, &foreign) || !slices.Equal(foreign.Partitions, []TopicPartition{gone}) {
+	if err := a.CommitPositions(t.Context(),
+		map[TopicPartition]Position{gone: {1, Known[int32](0)}}); !errors.As(err, &foreign) ||
+		!slices.Equal(foreign.Partitions, []TopicPartition{gone}) {
 		t.Errorf("a commit for a partition that has gone: %v", err)
 	}
 }
@@ -252,7 +266,9 @@ func TestPollTimeoutLosesPartitions(t *testing.T) {
 	produced(t, client, topic, 1, 0, 100)
 	lost := make(chan error, 1)
 	var c *Consumer
-	c = opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Topics: []string{topic}, Reset: ResetEarliest, MaxPollInterval: 300 * time.Millisecond, HeartbeatInterval: 50 * time.Millisecond, DisableAutoCommit: true,
+	c = opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Topics: []string{topic},
+		Reset: ResetEarliest, MaxPollInterval: 300 * time.Millisecond, HeartbeatInterval: 50 * time.Millisecond,
+		DisableAutoCommit: true,
 		OnLost: func(ctx context.Context, partitions []TopicPartition) {
 			lost <- c.CommitPositions(ctx, map[TopicPartition]Position{partitions[0]: {1, Known[int32](0)}})
 		}})
@@ -324,11 +340,15 @@ func TestQueries(t *testing.T) {
 	ctx, cancel := testContext()
 	defer cancel()
 	for i := range 10 {
-		if err := client.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("x"), Timestamp: time.UnixMilli(int64(1000 + i))}).FirstErr(); err != nil {
+		if err := client.ProduceSync(ctx, &kgo.Record{
+			Topic: topic, Value: []byte("x"), Timestamp: time.UnixMilli(int64(1000 + i)),
+		}).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c := opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Reset: ResetEarliest, DisableAutoCommit: true})
+	c := opened(t, Options{
+		BootstrapServers: []string{addr}, GroupID: freshName("group"), Reset: ResetEarliest, DisableAutoCommit: true,
+	})
 	if err := c.Assign(tp); err != nil {
 		t.Fatal(err)
 	}
@@ -350,7 +370,8 @@ func TestQueries(t *testing.T) {
 	if err := c.Commit(ctx); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := c.Committed(ctx, tp, TopicPartition{topic, 5}); err != nil || !maps.Equal(got, map[TopicPartition]Position{tp: {4, Known[int32](0)}}) {
+	if got, err := c.Committed(ctx, tp, TopicPartition{topic, 5}); err != nil ||
+		!maps.Equal(got, map[TopicPartition]Position{tp: {4, Known[int32](0)}}) {
 		t.Errorf("committed %v, %v", got, err)
 	}
 	if got, err := c.BeginningOffsets(ctx, tp); err != nil || got[tp] != (Position{0, Known[int32](0)}) {
@@ -366,7 +387,8 @@ func TestQueries(t *testing.T) {
 	if err != nil || got[tp] != (TimedPosition{Position{7, Known[int32](0)}, time.UnixMilli(1007)}) {
 		t.Errorf("by time %v, %v", got, err)
 	}
-	if got, err := c.OffsetsForTimes(ctx, map[TopicPartition]time.Time{tp: time.UnixMilli(5000)}); err != nil || len(got) != 0 {
+	if got, err := c.OffsetsForTimes(ctx, map[TopicPartition]time.Time{tp: time.UnixMilli(5000)}); err != nil ||
+		len(got) != 0 {
 		t.Errorf("by a later time %v, %v", got, err)
 	}
 	// Unconsumed records are returned again, without duplicates.
@@ -411,7 +433,8 @@ func TestReadCommitted(t *testing.T) {
 	tp := TopicPartition{topic, 0}
 	ctx, cancel := testContext()
 	defer cancel()
-	producer, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID(freshName("tx")), kgo.RetryTimeout(5*time.Second))
+	producer, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID(freshName("tx")),
+		kgo.RetryTimeout(5*time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -424,7 +447,8 @@ func TestReadCommitted(t *testing.T) {
 			t.Fatal(err)
 		}
 		for j := range 5 {
-			if err := producer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: fmt.Appendf(nil, "%d", i*5+j)}).FirstErr(); err != nil {
+			if err := producer.ProduceSync(ctx,
+				&kgo.Record{Topic: topic, Value: fmt.Appendf(nil, "%d", i*5+j)}).FirstErr(); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -142,7 +142,10 @@ func (m *machine) applyPolicy(cause Cause, now time.Time, eff *effects) {
 		case cause == CauseNoCommit:
 			m.fail(&NoOffsetError{m.tp})
 		case cause == CauseTruncated || cause == CauseTopicRecreated:
-			m.fail(&LogTruncationError{TopicPartition: m.tp, Position: m.pos, TopicRecreated: cause == CauseTopicRecreated, LogStart: l.start, LogEnd: l.end})
+			m.fail(&LogTruncationError{
+				TopicPartition: m.tp, Position: m.pos, TopicRecreated: cause == CauseTopicRecreated, LogStart: l.start,
+				LogEnd: l.end,
+			})
 		default:
 			m.fail(&OffsetOutOfRangeError{TopicPartition: m.tp, Position: m.pos, LogStart: l.start, LogEnd: l.end})
 		}

@@ -33,7 +33,8 @@ func (p *nextGen) runSession(g *group) error {
 		_, _ = rand.Read(id[:])
 		g.id = base64.RawURLEncoding.EncodeToString(id[:])
 	}
-	p.epoch, p.coordinator, p.interval, p.topics, p.owned, p.ownedSent, p.target, p.reconciling = 0, -1, g.c.o.HeartbeatInterval, nil, nil, false, nil, false
+	p.epoch, p.coordinator, p.interval, p.topics, p.owned, p.ownedSent, p.target, p.reconciling =
+		0, -1, g.c.o.HeartbeatInterval, nil, nil, false, nil, false
 	for {
 		if err := p.heartbeat(g); err != nil {
 			return p.endSession(g, err)
@@ -245,7 +246,8 @@ func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 		return nil
 	}
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-	req.Group, req.MemberID, req.InstanceID, req.MemberEpoch, req.RebalanceTimeoutMillis = g.c.o.GroupID, g.id, g.instance, -1, -1
+	req.Group, req.MemberID, req.InstanceID, req.MemberEpoch, req.RebalanceTimeoutMillis =
+		g.c.o.GroupID, g.id, g.instance, -1, -1
 	if g.instance != nil {
 		req.MemberEpoch = -2
 	}

@@ -58,7 +58,12 @@ type node struct {
 // shared returns the address of the node that most tests and the examples use.
 func shared() (string, error) {
 	common.once.Do(func() {
-		n := &node{dir: filepath.Join(sharedDir, "data"), set: []string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1"}}
+		n := &node{
+			dir: filepath.Join(sharedDir, "data"),
+			set: []string{
+				"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1",
+			},
+		}
 		if common.err = n.launch(); common.err == nil {
 			common.n = n
 		}
@@ -99,7 +104,8 @@ func cluster3(t *testing.T, settings ...string) []*node {
 		port, controller := harness.FreePort(t), harness.FreePort(t)
 		n := &node{dir: filepath.Join(t.TempDir(), "data"), addr: fmt.Sprintf("127.0.0.1:%d", port)}
 		n.set = []string{
-			fmt.Sprintf("node.id=%d", i+1), "cluster.id=consumer", fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", n.addr, controller),
+			fmt.Sprintf("node.id=%d", i+1), "cluster.id=consumer",
+			fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", n.addr, controller),
 			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=1", "replica.lag.time.max.ms=1500",
 		}
 		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, controller))
@@ -130,7 +136,8 @@ func cluster3(t *testing.T, settings ...string) []*node {
 // clientOf returns franz-go clients for setup and verification.
 func clientOf(t testing.TB, opts ...kgo.Opt) (*kgo.Client, *kadm.Client) {
 	t.Helper()
-	client, err := kgo.NewClient(append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(10*time.Millisecond))...)
+	client, err := kgo.NewClient(append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(10*time.Millisecond))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +184,9 @@ func produced(t testing.TB, client *kgo.Client, topic string, partitions, first,
 	defer cancel()
 	var records []*kgo.Record
 	for i := first; i < first+n; i++ {
-		records = append(records, &kgo.Record{Topic: topic, Partition: int32(i % partitions), Value: fmt.Appendf(nil, "%d", i)})
+		records = append(records, &kgo.Record{
+			Topic: topic, Partition: int32(i % partitions), Value: fmt.Appendf(nil, "%d", i),
+		})
 	}
 	if err := client.ProduceSync(ctx, records...).FirstErr(); err != nil {
 		t.Fatal(err)

@@ -263,7 +263,9 @@ var ErrUnknownProperty = errors.New("not a setting that this consumer uses")
 // Set sets an option by its Kafka property name, for example Set("max.poll.records", "100"). It returns an error for an
 // invalid value, and one that wraps [ErrUnknownProperty] for an unsupported name.
 func (o *Options) Set(name, value string) error {
-	i, ok := slices.BinarySearchFunc(properties, name, func(p property, name string) int { return strings.Compare(p.name, name) })
+	i, ok := slices.BinarySearchFunc(properties, name, func(p property, name string) int {
+		return strings.Compare(p.name, name)
+	})
 	if !ok {
 		return fmt.Errorf("consumer: %s: %w", name, ErrUnknownProperty)
 	}
@@ -283,7 +285,8 @@ func (o *Options) checkProtocol() error {
 func (o *Options) checkAssignors() error {
 	for _, a := range o.Assignors {
 		if _, ok := balancers[a]; !ok {
-			return fmt.Errorf("partition.assignment.strategy %s: must be range, roundrobin, sticky or cooperative-sticky", a)
+			return fmt.Errorf(
+				"partition.assignment.strategy %s: must be range, roundrobin, sticky or cooperative-sticky", a)
 		}
 	}
 	return nil
@@ -329,9 +332,11 @@ func (o *Options) complete() error {
 		o.Logger = slog.Default()
 	}
 	for name, d := range map[string]time.Duration{
-		"auto.commit.interval.ms": o.AutoCommitInterval, "fetch.max.wait.ms": o.FetchMaxWait, "max.poll.interval.ms": o.MaxPollInterval,
-		"session.timeout.ms": o.SessionTimeout, "heartbeat.interval.ms": o.HeartbeatInterval, "request.timeout.ms": o.RequestTimeout,
-		"retry.backoff.ms": o.RetryBackoff, "metadata.max.age.ms": o.MetadataMaxAge,
+		"auto.commit.interval.ms": o.AutoCommitInterval, "fetch.max.wait.ms": o.FetchMaxWait,
+		"max.poll.interval.ms": o.MaxPollInterval,
+		"session.timeout.ms":   o.SessionTimeout, "heartbeat.interval.ms": o.HeartbeatInterval,
+		"request.timeout.ms": o.RequestTimeout,
+		"retry.backoff.ms":   o.RetryBackoff, "metadata.max.age.ms": o.MetadataMaxAge,
 	} {
 		if d < 0 {
 			return fmt.Errorf("consumer: %s must not be negative", name)

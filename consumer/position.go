@@ -606,7 +606,10 @@ func (m *machine) onDivergence(at Position, atMost bool, now time.Time, eff *eff
 	eff.discard = true
 	ev := m.event(CauseTruncated, now)
 	if ev.Policy.kind == resetNone {
-		m.fail(&LogTruncationError{TopicPartition: m.tp, Position: m.pos, Divergent: Known(at), AtMost: atMost, LogStart: ev.LogStart, LogEnd: ev.LogEnd})
+		m.fail(&LogTruncationError{
+			TopicPartition: m.tp, Position: m.pos, Divergent: Known(at), AtMost: atMost, LogStart: ev.LogStart,
+			LogEnd: ev.LogEnd,
+		})
 		return
 	}
 	ev.To, ev.Divergent, ev.AtMost = Known(at), Known(at.Offset), atMost
@@ -625,7 +628,10 @@ func (m *machine) fail(err error) {
 
 // event returns a ResetEvent that starts from the current position.
 func (m *machine) event(cause Cause, now time.Time) ResetEvent {
-	ev := ResetEvent{Time: now, Group: m.t.group, TopicPartition: m.tp, Cause: cause, Policy: m.t.policy, Leader: m.leader.node, LeaderEpoch: m.leader.epoch}
+	ev := ResetEvent{
+		Time: now, Group: m.t.group, TopicPartition: m.tp, Cause: cause, Policy: m.t.policy, Leader: m.leader.node,
+		LeaderEpoch: m.leader.epoch,
+	}
 	if m.has {
 		ev.From = Known(m.pos)
 	}

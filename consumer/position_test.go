@@ -44,7 +44,8 @@ func TestValidationByTheTable(t *testing.T) {
 	if r, _, _ := validatePosition(Position{1000, epoch(7)}, false, &h, 7, 1000, 1000, 5); r != positionValid {
 		t.Errorf("an epoch that was looked up in an empty reign: %v", r)
 	}
-	if r, at, _ := validatePosition(Position{1000, epoch(7)}, false, &h, 7, 1000, 950, 5); r != logDiverged || at.Offset != 950 {
+	if r, at, _ := validatePosition(Position{1000, epoch(7)}, false, &h, 7, 1000, 950, 5); r != logDiverged ||
+		at.Offset != 950 {
 		t.Errorf("an epoch that was looked up, and a truncation: %v %v", r, at)
 	}
 }
@@ -79,11 +80,13 @@ func TestStaleResponsesAreIgnored(t *testing.T) {
 		t.Error("a fetch of the old leader was judged")
 	}
 	m.seek(Position{500, epoch(5)}, now)
-	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.pos.Offset != 500 {
+	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 ||
+		m.pos.Offset != 500 {
 		t.Errorf("a response about the old position moved it to %v", m.pos)
 	}
 	q, _, _ = m.nextRequest(now)
-	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.state != fetching {
+	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 ||
+		m.state != fetching {
 		t.Errorf("state %v, events %v", m.state, eff.events)
 	}
 }
@@ -289,7 +292,8 @@ func TestValidationFindsTheFirstOffsetThatDiffers(t *testing.T) {
 		theirs++
 		for range rapid.IntRange(1, 4).Draw(t, "theirs") {
 			theirs += 2
-			leader.entries = append(leader.entries[:len(leader.entries):len(leader.entries)], epochEntry{theirs, leader.end})
+			leader.entries = append(leader.entries[:len(leader.entries):len(leader.entries)],
+				epochEntry{theirs, leader.end})
 			leader.end += rapid.Int64Range(1, 20).Draw(t, "records")
 		}
 		leader.entries = append(leader.entries, epochEntry{max(ours, theirs) + 1, leader.end}) // current epoch
@@ -302,7 +306,8 @@ func TestValidationFindsTheFirstOffsetThatDiffers(t *testing.T) {
 			return
 		}
 		if r != logDiverged || place.Offset != at || atMost {
-			t.Fatalf("%v at %v (at most: %v), want %d: ours %v, the leader's %v", r, place, atMost, at, own, leader.entries)
+			t.Fatalf("%v at %v (at most: %v), want %d: ours %v, the leader's %v", r, place, atMost, at, own,
+				leader.entries)
 		}
 	})
 }

@@ -15,7 +15,9 @@ type TimedPosition struct {
 
 // BeginningOffsets returns the log start offsets of the partitions, which need not be assigned. Retriable partition
 // errors, including an unknown topic, are retried until ctx ends; others are returned as a [PartitionError].
-func (c *Consumer) BeginningOffsets(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]Position, error) {
+func (c *Consumer) BeginningOffsets(
+	ctx context.Context, partitions ...TopicPartition,
+) (map[TopicPartition]Position, error) {
 	return c.ends(ctx, kindLogStart, -2, partitions)
 }
 
@@ -25,7 +27,9 @@ func (c *Consumer) EndOffsets(ctx context.Context, partitions ...TopicPartition)
 	return c.ends(ctx, kindLogEnd, -1, partitions)
 }
 
-func (c *Consumer) ends(ctx context.Context, kind requestKind, timestamp int64, partitions []TopicPartition) (map[TopicPartition]Position, error) {
+func (c *Consumer) ends(
+	ctx context.Context, kind requestKind, timestamp int64, partitions []TopicPartition,
+) (map[TopicPartition]Position, error) {
 	requests := map[TopicPartition]offsetRequest{}
 	for _, tp := range partitions {
 		requests[tp] = offsetRequest{kind: kind, timestamp: timestamp}
@@ -44,7 +48,9 @@ func (c *Consumer) ends(ctx context.Context, kind requestKind, timestamp int64, 
 // OffsetsForTimes returns, for each partition, the position of the first record whose timestamp is at or after the
 // given time, to millisecond precision. Partitions without such a record are omitted. Errors are as for
 // [Consumer.BeginningOffsets].
-func (c *Consumer) OffsetsForTimes(ctx context.Context, times map[TopicPartition]time.Time) (map[TopicPartition]TimedPosition, error) {
+func (c *Consumer) OffsetsForTimes(
+	ctx context.Context, times map[TopicPartition]time.Time,
+) (map[TopicPartition]TimedPosition, error) {
 	requests := map[TopicPartition]offsetRequest{}
 	for tp, at := range times {
 		requests[tp] = offsetRequest{kind: kindTimestamp, timestamp: max(0, at.UnixMilli())}
@@ -63,7 +69,9 @@ func (c *Consumer) OffsetsForTimes(ctx context.Context, times map[TopicPartition
 }
 
 // query sends ListOffsets to the partitions' leaders, retrying retriable errors until ctx ends.
-func (c *Consumer) query(ctx context.Context, requests map[TopicPartition]offsetRequest) (map[TopicPartition]offsetResponse, error) {
+func (c *Consumer) query(
+	ctx context.Context, requests map[TopicPartition]offsetRequest,
+) (map[TopicPartition]offsetResponse, error) {
 	done := map[TopicPartition]offsetResponse{}
 	var last error
 	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
@@ -106,7 +114,9 @@ func (c *Consumer) query(ctx context.Context, requests map[TopicPartition]offset
 }
 
 // leaders refreshes metadata and groups the requests by leader. Partitions without a leader are omitted.
-func (c *Consumer) leaders(ctx context.Context, requests map[TopicPartition]offsetRequest) (map[int32][]pendingRequest, error) {
+func (c *Consumer) leaders(
+	ctx context.Context, requests map[TopicPartition]offsetRequest,
+) (map[int32][]pendingRequest, error) {
 	if len(requests) == 0 {
 		return nil, nil
 	}
@@ -199,7 +209,9 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 }
 
 // fetchCurrentCommits fetches committed offsets under the topics' current IDs. Topics that do not exist are omitted.
-func (c *Consumer) fetchCurrentCommits(ctx context.Context, tps []TopicPartition) (map[TopicPartition]offsetResponse, error) {
+func (c *Consumer) fetchCurrentCommits(
+	ctx context.Context, tps []TopicPartition,
+) (map[TopicPartition]offsetResponse, error) {
 	resp, err := c.loadMetadata(ctx, topicsOf(tps), false)
 	if err != nil {
 		return nil, err

@@ -246,7 +246,9 @@ func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
 
 // read splits fetched bytes into chunks, starting at offset from. At a corrupt batch it returns the valid chunks before
 // it, the error, and its offset in at.
-func read(records []byte, from int64, aborted []abortedTransaction, committed, checkCRCs bool) (chunks []chunk, next int64, epoch int32, at int64, err error) {
+func read(
+	records []byte, from int64, aborted []abortedTransaction, committed, checkCRCs bool,
+) (chunks []chunk, next int64, epoch int32, at int64, err error) {
 	next, epoch = from, -1
 	gone := map[int64]bool{}
 	for b, err := range record.Batches(records) {

@@ -18,7 +18,8 @@ func batchesOf(n, records int, codec record.Codec) (all []byte) {
 		b := record.NewBuilder(record.BuilderOptions{BaseOffset: int64(i * records), Codec: codec})
 		for j := range records {
 			value[j%100]++
-			if err := b.Append(int64(1000+j), []byte("key"), value, []record.Header{{Key: []byte("h"), Value: []byte("v")}}); err != nil {
+			if err := b.Append(int64(1000+j), []byte("key"), value,
+				[]record.Header{{Key: []byte("h"), Value: []byte("v")}}); err != nil {
 				panic(err)
 			}
 		}
@@ -80,7 +81,9 @@ func TestRecordsAreWhatWasWritten(t *testing.T) {
 	}
 	for i, r := range kept {
 		v, ok := r.Header("h")
-		if r.Offset != int64(i) || r.LeaderEpoch != Known[int32](3) || r.Timestamp.UnixMilli() != int64(1000+i%3) || string(r.Key) != "key" || len(r.Value) != 100 || !ok || string(v) != "v" || r.Next() != (Position{int64(i) + 1, Known[int32](3)}) {
+		if r.Offset != int64(i) || r.LeaderEpoch != Known[int32](3) || r.Timestamp.UnixMilli() != int64(1000+i%3) ||
+			string(r.Key) != "key" || len(r.Value) != 100 || !ok || string(v) != "v" ||
+			r.Next() != (Position{int64(i) + 1, Known[int32](3)}) {
 			t.Errorf("record %d: %+v", i, r)
 		}
 	}
@@ -236,13 +239,22 @@ func TestControlAbortedAndEmptyBatchesAreSkipped(t *testing.T) {
 		aborted []abortedTransaction
 		want    string // delivered or skipped, per batch
 	}{
-		"a record":            {[]record.Batch{data(5, 0, false)}, nil, "s"},
-		"emptied":             {[]record.Batch{data(5, 0, true), data(6, 1, true)}, nil, "pp"},
-		"markers":             {[]record.Batch{marker(5, 1, true), marker(6, 2, false)}, nil, "pp"},
-		"aborted":             {[]record.Batch{data(5, 1, false), data(6, 1, false)}, []abortedTransaction{{1, 3}}, "pp"},
-		"another's":           {[]record.Batch{data(5, 1, false), data(6, 2, false)}, []abortedTransaction{{1, 3}}, "ps"},
-		"the next is shown":   {[]record.Batch{data(5, 1, false), marker(6, 1, false), data(7, 1, false)}, []abortedTransaction{{1, 3}}, "pps"},
-		"not begun yet":       {[]record.Batch{data(5, 1, false), data(6, 1, false)}, []abortedTransaction{{1, 6}}, "sp"},
+		"a record": {[]record.Batch{data(5, 0, false)}, nil, "s"},
+		"emptied":  {[]record.Batch{data(5, 0, true), data(6, 1, true)}, nil, "pp"},
+		"markers":  {[]record.Batch{marker(5, 1, true), marker(6, 2, false)}, nil, "pp"},
+		"aborted": {
+			[]record.Batch{data(5, 1, false), data(6, 1, false)}, []abortedTransaction{{1, 3}}, "pp",
+		},
+		"another's": {
+			[]record.Batch{data(5, 1, false), data(6, 2, false)}, []abortedTransaction{{1, 3}}, "ps",
+		},
+		"the next is shown": {
+			[]record.Batch{data(5, 1, false), marker(6, 1, false), data(7, 1, false)}, []abortedTransaction{{1, 3}},
+			"pps",
+		},
+		"not begun yet": {
+			[]record.Batch{data(5, 1, false), data(6, 1, false)}, []abortedTransaction{{1, 6}}, "sp",
+		},
 		"the first was below": {[]record.Batch{data(4, 0, false), data(5, 0, false)}, nil, "s"},
 	} {
 		var bytes []byte

@@ -138,7 +138,9 @@ func (c *Consumer) run(e requestKey, requests []pendingRequest) {
 }
 
 // listOffsets sends a ListOffsets request to a broker.
-func (c *Consumer) listOffsets(ctx context.Context, node int32, requests []pendingRequest) (map[TopicPartition]offsetResponse, error) {
+func (c *Consumer) listOffsets(
+	ctx context.Context, node int32, requests []pendingRequest,
+) (map[TopicPartition]offsetResponse, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	req.IsolationLevel = int8(c.o.Isolation)
@@ -164,7 +166,9 @@ func (c *Consumer) listOffsets(ctx context.Context, node int32, requests []pendi
 	responses := map[TopicPartition]offsetResponse{}
 	for _, t := range got.(*kmsg.ListOffsetsResponse).Topics {
 		for _, p := range t.Partitions {
-			responses[TopicPartition{t.Topic, p.Partition}] = offsetResponse{code: p.ErrorCode, offset: p.Offset, epoch: p.LeaderEpoch, timestamp: p.Timestamp}
+			responses[TopicPartition{t.Topic, p.Partition}] = offsetResponse{
+				code: p.ErrorCode, offset: p.Offset, epoch: p.LeaderEpoch, timestamp: p.Timestamp,
+			}
 		}
 	}
 	return responses, nil
@@ -174,7 +178,9 @@ func (c *Consumer) listOffsets(ctx context.Context, node int32, requests []pendi
 const epochsVersion = 3
 
 // requestEpochEnds sends an OffsetForLeaderEpoch request to a broker.
-func (c *Consumer) requestEpochEnds(ctx context.Context, node int32, requests []pendingRequest) (map[TopicPartition]offsetResponse, error) {
+func (c *Consumer) requestEpochEnds(
+	ctx context.Context, node int32, requests []pendingRequest,
+) (map[TopicPartition]offsetResponse, error) {
 	responses := map[TopicPartition]offsetResponse{}
 	version, err := c.epochVersionOf(ctx, node)
 	if err != nil {
@@ -208,7 +214,9 @@ func (c *Consumer) requestEpochEnds(ctx context.Context, node int32, requests []
 	}
 	for _, t := range got.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 		for _, p := range t.Partitions {
-			responses[TopicPartition{t.Topic, p.Partition}] = offsetResponse{code: p.ErrorCode, offset: p.EndOffset, epoch: p.LeaderEpoch}
+			responses[TopicPartition{t.Topic, p.Partition}] = offsetResponse{
+				code: p.ErrorCode, offset: p.EndOffset, epoch: p.LeaderEpoch,
+			}
 		}
 	}
 	return responses, nil

@@ -66,7 +66,8 @@ func ParseResetPolicy(text string) (ResetPolicy, error) {
 	}
 	iso, ok := strings.CutPrefix(text, "by_duration:")
 	if !ok {
-		return ResetPolicy{}, fmt.Errorf("consumer: auto.offset.reset=%s: use earliest, latest, none, nearest or by_duration:<ISO 8601 duration>", text)
+		return ResetPolicy{},
+			fmt.Errorf("consumer: auto.offset.reset=%s: use earliest, latest, none, nearest or by_duration:<ISO 8601 duration>", text)
 	}
 	d, err := parseISODuration(iso)
 	if err != nil {
@@ -107,7 +108,8 @@ func parseISODuration(text string) (time.Duration, error) {
 		}
 		return true
 	}
-	if rest == "" || timed && clock == "" || !read(days, "D", 24*time.Hour) || !read(clock, "HMS", time.Hour, time.Minute, time.Second) || total > math.MaxInt64 {
+	if rest == "" || timed && clock == "" || !read(days, "D", 24*time.Hour) ||
+		!read(clock, "HMS", time.Hour, time.Minute, time.Second) || total > math.MaxInt64 {
 		return 0, bad
 	}
 	return time.Duration(total), nil

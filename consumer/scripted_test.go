@@ -110,7 +110,11 @@ type scriptedCluster struct {
 // script starts brokers 1 to n with one empty partition, led by broker 1 in epoch 5.
 func script(t testing.TB, n int) *scriptedCluster {
 	t.Helper()
-	s := &scriptedCluster{t: t, topic: "t", id: [16]byte{1}, commits: map[int32]scriptedCommit{}, override: map[int16]func(int32, kmsg.Request) kmsg.Response{}, max: map[int16]int16{}, change: make(chan struct{})}
+	s := &scriptedCluster{
+		t: t, topic: "t", id: [16]byte{1}, commits: map[int32]scriptedCommit{},
+		override: map[int16]func(int32, kmsg.Request) kmsg.Response{}, max: map[int16]int16{},
+		change: make(chan struct{}),
+	}
 	s.logs = []*scriptedLog{{leader: 1, epoch: 5, lso: -1, replica: -1}}
 	for i := range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -427,7 +431,8 @@ func (s *scriptedCluster) fetchOnce(node int32, r *kmsg.FetchRequest) (resp *kms
 			case node == l.leader && l.replica >= 0:
 				out.PreferredReadReplica = l.replica
 				something = true
-			case p.LastFetchedEpoch >= 0 && epoch < 0, p.FetchOffset < l.start, p.LastFetchedEpoch < 0 && p.FetchOffset > l.end:
+			case p.LastFetchedEpoch >= 0 && epoch < 0, p.FetchOffset < l.start,
+				p.LastFetchedEpoch < 0 && p.FetchOffset > l.end:
 				code = 1
 			case p.LastFetchedEpoch >= 0 && (epoch < p.LastFetchedEpoch || end < p.FetchOffset):
 				out.DivergingEpoch.Epoch, out.DivergingEpoch.EndOffset = epoch, end
@@ -491,7 +496,8 @@ func (s *scriptedCluster) read(change func(*Options)) *reader {
 	s.t.Helper()
 	r := &reader{t: s.t}
 	o := Options{
-		BootstrapServers: s.addrs, RetryBackoff: 5 * time.Millisecond, FetchMaxWait: 20 * time.Millisecond, MaxPollRecords: 100000,
+		BootstrapServers: s.addrs, RetryBackoff: 5 * time.Millisecond, FetchMaxWait: 20 * time.Millisecond,
+		MaxPollRecords:    100000,
 		DisableAutoCommit: true, GroupID: "g", Logger: slog.New(slog.NewTextHandler(lockedWriter{r}, nil)),
 		OnReset: func(ev ResetEvent) {
 			r.mu.Lock()

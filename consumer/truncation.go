@@ -23,7 +23,8 @@ type LogTruncationError struct {
 func (e *LogTruncationError) Error() string {
 	text := fmt.Sprintf("consumer: %s was truncated below the position %v", e.TopicPartition, e.Position)
 	if e.TopicRecreated {
-		return fmt.Sprintf("consumer: the topic of %s was deleted and recreated; position %v belongs to the old topic", e.TopicPartition, e.Position)
+		return fmt.Sprintf("consumer: the topic of %s was deleted and recreated; position %v belongs to the old topic",
+			e.TopicPartition, e.Position)
 	}
 	if at, ok := e.Divergent.Get(); ok {
 		text += fmt.Sprintf(": the log differs from offset %d on", at.Offset)
@@ -38,7 +39,9 @@ func (e *LogTruncationError) Error() string {
 func (e *LogTruncationError) As(target any) bool {
 	out, ok := target.(**OffsetOutOfRangeError)
 	if ok {
-		*out = &OffsetOutOfRangeError{TopicPartition: e.TopicPartition, Position: e.Position, LogStart: e.LogStart, LogEnd: e.LogEnd}
+		*out = &OffsetOutOfRangeError{
+			TopicPartition: e.TopicPartition, Position: e.Position, LogStart: e.LogStart, LogEnd: e.LogEnd,
+		}
 	}
 	return ok
 }
@@ -60,7 +63,9 @@ const (
 //
 // For logDiverged, at is the divergence point, and atMost is set if it is only an upper bound. For needOlderEpoch, at
 // holds the new limit and the epoch to request.
-func validatePosition(pos Position, known bool, h *history, requestedEpoch int32, limit, end int64, epoch int32) (r validation, at Position, atMost bool) {
+func validatePosition(
+	pos Position, known bool, h *history, requestedEpoch int32, limit, end int64, epoch int32,
+) (r validation, at Position, atMost bool) {
 	if epoch < 0 || end < 0 {
 		return epochUnknown, Position{}, false
 	}

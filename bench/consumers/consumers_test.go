@@ -67,10 +67,12 @@ func startNode() (broker string, stop func(), err error) {
 		return "", nil, err
 	}
 	stele := filepath.Join(dir, "stele")
-	if out, err := exec.Command("go", "build", "-o", stele, "github.com/stelelog/stele/cmd/stele").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", stele,
+		"github.com/stelelog/stele/cmd/stele").CombinedOutput(); err != nil {
 		return "", nil, fmt.Errorf("building stele: %w\n%s", err, out)
 	}
-	cmd := exec.Command(stele, "serve", "--log-format", "json", "--data-dir", filepath.Join(dir, "data"), "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen=")
+	cmd := exec.Command(stele, "serve", "--log-format", "json", "--data-dir", filepath.Join(dir, "data"), "--set",
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen=")
 	pipe, err := cmd.StderrPipe()
 	if err != nil {
 		return "", nil, err
@@ -101,7 +103,9 @@ func startNode() (broker string, stop func(), err error) {
 }
 
 func fill(broker string) (topic string, err error) {
-	client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchMaxBytes(64<<10))
+	client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(5*time.Millisecond),
+		kgo.ProducerBatchMaxBytes(64<<10))
 	if err != nil {
 		return "", err
 	}
@@ -113,7 +117,9 @@ func fill(broker string) (topic string, err error) {
 	}
 	value := make([]byte, recordSize)
 	for i := range records {
-		client.Produce(ctx, &kgo.Record{Topic: topic, Partition: int32(i % partitions), Value: value}, func(_ *kgo.Record, e error) {
+		client.Produce(ctx, &kgo.Record{
+			Topic: topic, Partition: int32(i % partitions), Value: value,
+		}, func(_ *kgo.Record, e error) {
 			if e != nil {
 				err = e
 			}
@@ -192,7 +198,8 @@ func BenchmarkKgo(b *testing.B) {
 	broker, topic := prepare(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxWait(500*time.Millisecond))
+		client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ConsumeTopics(topic),
+			kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxWait(500*time.Millisecond))
 		if err != nil {
 			b.Fatal(err)
 		}

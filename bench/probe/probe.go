@@ -31,7 +31,9 @@ func Dial(addr string, timeout time.Duration) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{conn: conn, formatter: kmsg.NewRequestFormatter(kmsg.FormatterClientID("probe")), timeout: timeout}, nil
+	return &Conn{
+		conn: conn, formatter: kmsg.NewRequestFormatter(kmsg.FormatterClientID("probe")), timeout: timeout,
+	}, nil
 }
 
 // Close ends the connection.
@@ -108,7 +110,9 @@ const Retry = 5 * time.Millisecond
 // FirstAck writes one record to partition 0 of topic, which is created if it does not exist, trying every 5 ms
 // until it is acknowledged. It returns the moment of the acknowledgement and the record's offset. dead, which may
 // be nil, ends the attempts when it is closed.
-func FirstAck(ctx context.Context, addr, topic string, key, value []byte, dead <-chan struct{}) (time.Time, int64, error) {
+func FirstAck(
+	ctx context.Context, addr, topic string, key, value []byte, dead <-chan struct{},
+) (time.Time, int64, error) {
 	var conn *Conn
 	defer func() {
 		if conn != nil {

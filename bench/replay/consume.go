@@ -53,7 +53,8 @@ func consume(j *Job) (*Result, error) {
 	errs := make(chan error, j.Conns)
 	for _, f := range readers {
 		wg.Go(func() {
-			for pass := 0; (j.Passes == 0 || pass < j.Passes) && (j.Seconds == 0 || time.Now().Before(deadline)); pass++ {
+			for pass := 0; (j.Passes == 0 || pass < j.Passes) &&
+				(j.Seconds == 0 || time.Now().Before(deadline)); pass++ {
 				if err := f.pass(ends, deadline, j.Seconds > 0); err != nil {
 					errs <- err
 					return
@@ -101,11 +102,13 @@ func newFetcher(j *Job, batchSize, records int) (*fetcher, error) {
 		return nil, err
 	}
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.MinBytes, req.MaxBytes, req.MaxWaitMillis, req.SessionEpoch = fetchVersion, 1, fetchMaxBytes, fetchMaxWait, -1
+	req.Version, req.MinBytes, req.MaxBytes, req.MaxWaitMillis, req.SessionEpoch =
+		fetchVersion, 1, fetchMaxBytes, fetchMaxWait, -1
 	t := kmsg.NewFetchRequestTopic()
 	t.Topic = j.Topic
 	req.Topics = append(req.Topics, t)
-	return &fetcher{in: in, format: kmsg.NewRequestFormatter(kmsg.FormatterClientID("replay")), req: req, batchSize: batchSize, records: int64(records),
+	return &fetcher{in: in, format: kmsg.NewRequestFormatter(kmsg.FormatterClientID("replay")), req: req,
+		batchSize: batchSize, records: int64(records),
 		next: make([]int64, j.Partitions)}, nil
 }
 
@@ -121,7 +124,8 @@ func (f *fetcher) pass(ends []int64, deadline time.Time, timed bool) error {
 		for p, next := range f.next {
 			if next < ends[p] {
 				part := kmsg.NewFetchRequestTopicPartition()
-				part.Partition, part.FetchOffset, part.PartitionMaxBytes, part.CurrentLeaderEpoch = int32(p), next, fetchPartitionMax, -1
+				part.Partition, part.FetchOffset, part.PartitionMaxBytes, part.CurrentLeaderEpoch =
+					int32(p), next, fetchPartitionMax, -1
 				t.Partitions = append(t.Partitions, part)
 			}
 		}

@@ -132,7 +132,9 @@ func ownCPU() time.Duration {
 // that they compress like typical logs and events.
 func (j *Job) batch() (b []byte, records int, bytes int64, err error) {
 	random := rand.New(rand.NewPCG(1, 2))
-	builder := record.NewBuilder(record.BuilderOptions{Codec: j.Codec, Level: record.DefaultLevel, SizeHint: j.BatchSize + j.RecordSize})
+	builder := record.NewBuilder(record.BuilderOptions{
+		Codec: j.Codec, Level: record.DefaultLevel, SizeHint: j.BatchSize + j.RecordSize,
+	})
 	now := time.Now().UnixMilli()
 	const overhead = 12 // bytes per record besides the value
 	room := j.BatchSize - record.HeaderSize
@@ -146,8 +148,10 @@ func (j *Job) batch() (b []byte, records int, bytes int64, err error) {
 	return builder.Bytes(), records, int64(records) * int64(j.RecordSize), nil
 }
 
-var words = []string{"account", "balance", "cancelled", "customer", "delivered", "event", "failed", "gateway", "invoice", "latency", "message",
-	"null", "order", "payment", "pending", "region", "request", "session", "status", "true", "updated", "user", "version", "warehouse"}
+var words = []string{"account", "balance", "cancelled", "customer", "delivered", "event", "failed", "gateway",
+	"invoice", "latency", "message",
+	"null", "order", "payment", "pending", "region", "request", "session", "status", "true", "updated", "user",
+	"version", "warehouse"}
 
 // Value makes a record's value of words and numbers.
 func Value(random *rand.Rand, size int) []byte {

@@ -91,7 +91,8 @@ func latency(j *Job) (*Result, error) {
 			now := time.Now()
 			for end := i + int(n); i < end; i++ {
 				if i >= first {
-					_ = h.RecordValue(max(1, int64(now.Sub(due(i))/time.Microsecond))) // in range: the job times out within a minute
+					// in range: the job times out within a minute
+					_ = h.RecordValue(max(1, int64(now.Sub(due(i))/time.Microsecond)))
 				}
 			}
 			got.Store(int64(i))

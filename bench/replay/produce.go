@@ -43,7 +43,8 @@ func (j *Job) frames(batch []byte) [][]byte {
 			t.Partitions = append(t.Partitions, part)
 		}
 		req := kmsg.NewPtrProduceRequest()
-		req.Version, req.Acks, req.TimeoutMillis, req.Topics = produceVersion, j.Acks, produceTimeout, append(req.Topics, t)
+		req.Version, req.Acks, req.TimeoutMillis, req.Topics =
+			produceVersion, j.Acks, produceTimeout, append(req.Topics, t)
 		frames = append(frames, format.AppendRequest(nil, req, 1))
 	}
 	return frames
@@ -76,7 +77,10 @@ func produce(j *Job) (*Result, error) {
 			return nil, err
 		}
 		defer nc.Close()
-		conns[i] = &producer{nc: nc, frames: frames, next: i % len(frames), slots: make(chan struct{}, inFlight), sent: make(chan int, inFlight)}
+		conns[i] = &producer{
+			nc: nc, frames: frames, next: i % len(frames), slots: make(chan struct{}, inFlight),
+			sent: make(chan int, inFlight),
+		}
 	}
 	// Write each partition's first batch, which creates its files, before timing starts.
 	first := bufio.NewReader(conns[0].nc)

@@ -124,7 +124,9 @@ func TestFetchCountsWhatItDrops(t *testing.T) {
 // Every request that a job sends decodes to one batch for each partition, and together they name all partitions.
 func TestFramesCoverAllPartitions(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ partitions, batch, frames int }{{1, 16 << 10, 1}, {16, 16 << 10, 1}, {500, 2 << 10, 1}, {16, 1000 << 10, 16}, {16, 0, 16}, {100, 16 << 10, 2}} {
+	for _, c := range []struct{ partitions, batch, frames int }{
+		{1, 16 << 10, 1}, {16, 16 << 10, 1}, {500, 2 << 10, 1}, {16, 1000 << 10, 16}, {16, 0, 16}, {100, 16 << 10, 2},
+	} {
 		j := &Job{Topic: "t", Partitions: c.partitions, RecordSize: 100, BatchSize: c.batch, Acks: -1}
 		batch, _, _, err := j.batch()
 		if err != nil {
@@ -143,7 +145,8 @@ func TestFramesCoverAllPartitions(t *testing.T) {
 			}
 		}
 		if len(frames) != c.frames || len(seen) != c.partitions {
-			t.Errorf("%d partitions, batches of %d: %d frames for %d partitions", c.partitions, c.batch, len(frames), len(seen))
+			t.Errorf("%d partitions, batches of %d: %d frames for %d partitions", c.partitions, c.batch, len(frames),
+				len(seen))
 		}
 	}
 }

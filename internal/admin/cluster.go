@@ -160,7 +160,8 @@ func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
 		}
 		if repair := config.ReplicationRepair(config.Defaults(), name, replicas, brokers); repair != "" {
 			view.Warnings = append(view.Warnings,
-				fmt.Sprintf("%s has only %s on %d brokers; repair: %s", name, display.Plural(replicas, "replica"), brokers, repair))
+				fmt.Sprintf("%s has only %s on %d brokers; repair: %s", name, display.Plural(replicas, "replica"),
+					brokers, repair))
 		}
 	}
 	return nil

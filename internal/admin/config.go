@@ -96,7 +96,8 @@ func CheckRemovals(ctx context.Context, adm *kadm.Client, target ConfigTarget, n
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(entries, func(c kadm.Config) bool { return c.Key == name }) {
-			return fmt.Errorf("change the configuration of %s: no setting is called %s; `%s --all` lists them", target.String(), name, target.Command())
+			return fmt.Errorf("change the configuration of %s: no setting is called %s; `%s --all` lists them",
+				target.String(), name, target.Command())
 		}
 	}
 	return nil
@@ -114,7 +115,9 @@ func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, ch
 		}
 		pending := slices.ContainsFunc(changes, func(c kadm.AlterConfig) bool {
 			entry, ok := shown[c.Name]
-			dynamic := ok && (entry.Source == kmsg.ConfigSourceDynamicTopicConfig || entry.Source == kmsg.ConfigSourceDynamicBrokerConfig || entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+			dynamic := ok && (entry.Source == kmsg.ConfigSourceDynamicTopicConfig ||
+				entry.Source == kmsg.ConfigSourceDynamicBrokerConfig ||
+				entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
 			return dynamic != (c.Op == kadm.SetConfig) || dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value
 		})
 		if err == nil && !pending {
@@ -130,7 +133,9 @@ func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, ch
 
 // AlterConfigs applies incremental changes (KIP-339) and waits briefly until they are visible. With dryRun it only
 // validates them.
-func AlterConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig, dryRun bool) error {
+func AlterConfigs(
+	ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
+) error {
 	var results kadm.AlterConfigsResponses
 	var err error
 	switch {

@@ -31,7 +31,9 @@ type Dialer struct {
 
 // NewDialer returns a Dialer for a client with these bootstrap addresses (host:port).
 func NewDialer(bootstrap []string) *Dialer {
-	return &Dialer{Bootstrap: bootstrap, reached: map[string]bool{}, failed: map[string]error{}, tries: map[string]int{}}
+	return &Dialer{
+		Bootstrap: bootstrap, reached: map[string]bool{}, failed: map[string]error{}, tries: map[string]int{},
+	}
 }
 
 // maxDialAttempts limits the attempts for an advertised address that was never reached. An address that was reached
@@ -63,7 +65,8 @@ func dialWithTimeout(ctx context.Context, network, addr string) (net.Conn, error
 	}}
 	conn, err := direct.DialContext(limited, network, addr)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		err = &net.OpError{Op: "dial", Net: network, Err: syscall.ETIMEDOUT} // the client would not retry a context's error
+		// the client would not retry a context's error
+		err = &net.OpError{Op: "dial", Net: network, Err: syscall.ETIMEDOUT}
 	}
 	return conn, err
 }
@@ -75,7 +78,8 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	defer d.mu.Unlock()
 	if err != nil {
 		d.failed[addr] = err
-		if d.tries[addr]++; d.tries[addr] >= maxDialAttempts && !d.reached[addr] && !slices.Contains(d.Bootstrap, addr) && d.giveUp != nil {
+		if d.tries[addr]++; d.tries[addr] >= maxDialAttempts && !d.reached[addr] &&
+			!slices.Contains(d.Bootstrap, addr) && d.giveUp != nil {
 			d.giveUp()
 		}
 	} else {
@@ -93,22 +97,30 @@ func (d *Dialer) Explain(err error) error {
 	for addr, cause := range d.failed {
 		switch {
 		case slices.Contains(d.Bootstrap, addr) && !bootstrapped:
-			return fmt.Errorf("no broker is reachable at %s (%s): start one with `stele serve`, or set --bootstrap-server", strings.Join(d.Bootstrap, ","), describeDialError(cause))
+			return fmt.Errorf(
+				"no broker is reachable at %s (%s): start one with `stele serve`, or set --bootstrap-server",
+				strings.Join(d.Bootstrap, ","), describeDialError(cause))
 		case !slices.Contains(d.Bootstrap, addr) && errors.Is(cause, syscall.ECONNREFUSED):
 			// In a cluster, a stopped broker is more likely than a wrong advertised address.
-			return fmt.Errorf("the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach", strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
+			return fmt.Errorf("the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach",
+				strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
 		case !slices.Contains(d.Bootstrap, addr):
-			return fmt.Errorf("the broker at %s told clients to connect to %s, which cannot be reached from here (%s): set advertised.listeners on that broker to an address that clients can reach", strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
+			return fmt.Errorf("the broker at %s told clients to connect to %s, which cannot be reached from here (%s): set advertised.listeners on that broker to an address that clients can reach",
+				strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
 		}
 	}
 	var closed *kgo.ErrFirstReadEOF
 	switch {
-	case strings.Contains(err.Error(), "invalid large response size"), strings.Contains(err.Error(), "invalid negative response size"):
-		return fmt.Errorf("the server at %s does not speak Kafka's protocol: set --bootstrap-server to a client listener (default 127.0.0.1:9092)", strings.Join(d.Bootstrap, ","))
+	case strings.Contains(err.Error(), "invalid large response size"),
+		strings.Contains(err.Error(), "invalid negative response size"):
+		return fmt.Errorf("the server at %s does not speak Kafka's protocol: set --bootstrap-server to a client listener (default 127.0.0.1:9092)",
+			strings.Join(d.Bootstrap, ","))
 	case strings.Contains(err.Error(), "controller broker is not available"):
-		return fmt.Errorf("%w: no controller is active; a majority of the voters must be running: check their /readyz and logs", err)
+		return fmt.Errorf(
+			"%w: no controller is active; a majority of the voters must be running: check their /readyz and logs", err)
 	case errors.As(err, &closed):
-		return fmt.Errorf("%s closed the connection at the first request: it may not be a client listener, or may require TLS or SASL", strings.Join(d.Bootstrap, ","))
+		return fmt.Errorf("%s closed the connection at the first request: it may not be a client listener, or may require TLS or SASL",
+			strings.Join(d.Bootstrap, ","))
 	}
 	return err
 }

@@ -22,7 +22,9 @@ type ElectionResult struct {
 
 // ElectLeaders requests a preferred or unclean election (KIP-460) for the partitions, or for all if none is given.
 // The result is nil if the request failed; otherwise the error joins the failures of single partitions.
-func ElectLeaders(ctx context.Context, client *kgo.Client, topics map[string][]int32, unclean bool) ([]ElectionResult, error) {
+func ElectLeaders(
+	ctx context.Context, client *kgo.Client, topics map[string][]int32, unclean bool,
+) ([]ElectionResult, error) {
 	req := kmsg.NewPtrElectLeadersRequest()
 	if unclean {
 		req.ElectionType = 1
@@ -41,14 +43,17 @@ func ElectLeaders(ctx context.Context, client *kgo.Client, topics map[string][]i
 	var errs []error
 	for _, topic := range resp.Topics {
 		for _, p := range topic.Partitions {
-			view := ElectionResult{Topic: topic.Topic, Partition: p.Partition, Outcome: "elected", Message: stringOrEmpty(p.ErrorMessage)}
+			view := ElectionResult{
+				Topic: topic.Topic, Partition: p.Partition, Outcome: "elected", Message: stringOrEmpty(p.ErrorMessage),
+			}
 			var failure *kerr.Error
 			switch err := kerr.ErrorForCode(p.ErrorCode); {
 			case err == kerr.ElectionNotNeeded:
 				view.Outcome, view.Message = "not needed", ""
 			case errors.As(err, &failure):
 				view.Outcome = failure.Message
-				errs = append(errs, WrapError(fmt.Sprintf("elect a leader of %s-%d", topic.Topic, p.Partition), err, view.Message))
+				errs = append(errs, WrapError(fmt.Sprintf("elect a leader of %s-%d", topic.Topic, p.Partition), err,
+					view.Message))
 			}
 			views = append(views, view)
 		}

@@ -47,7 +47,8 @@ func WrapError(what string, err error, message ...string) error {
 			return fmt.Errorf("%s: %w%s: %s", what, errorName{protocol}, detail, todo)
 		}
 		if detail != "" {
-			return fmt.Errorf("%s: %w%s", what, errorName{protocol}, detail) // more specific than the generic description
+			// more specific than the generic description
+			return fmt.Errorf("%s: %w%s", what, errorName{protocol}, detail)
 		}
 		return fmt.Errorf("%s: %w: %s", what, errorName{protocol}, protocol.Description)
 	}

@@ -39,7 +39,9 @@ type EventReader struct {
 
 // NewEventReader returns a reader that starts at the oldest available event.
 func NewEventReader(client *kgo.Client) *EventReader {
-	return &EventReader{client: client, rings: map[int32]ledger.ID{}, lastSequence: map[string]int64{}, groupOf: map[string]string{}}
+	return &EventReader{
+		client: client, rings: map[int32]ledger.ID{}, lastSequence: map[string]int64{}, groupOf: map[string]string{},
+	}
 }
 
 // Next returns the events not returned before, oldest first, and descriptions of possible gaps. It fails only if no
@@ -60,8 +62,10 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 	}
 	if t := cluster.Topics; len(t) == 1 && t[0].ErrorCode == 0 && len(t[0].Partitions) > 0 {
 		if events, err = r.readTopic(limited, &t[0]); err != nil {
-			gaps = append(gaps, fmt.Sprintf("events from before the brokers' last start may be missing: %s: %v", ledger.Topic, err))
-			if p := t[0].Partitions[0]; p.Leader < 0 || p.LeaderEpoch > 0 || !kerr.IsRetriable(err) { // not just created
+			gaps = append(gaps, fmt.Sprintf("events from before the brokers' last start may be missing: %s: %v",
+				ledger.Topic, err))
+			if p := t[0].Partitions[0]; p.Leader < 0 || p.LeaderEpoch > 0 || !kerr.IsRetriable(err) {
+				// not just created
 				r.unavailable(ledger.Topic, err)
 			}
 		}
@@ -82,7 +86,8 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 			errs[i] = WrapError(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
 			gaps = append(gaps, errs[i].Error())
 		} else if pages[i].Lost > 0 {
-			gaps = append(gaps, fmt.Sprintf("broker %d had more events than it could keep: %d are lost", b.NodeID, pages[i].Lost))
+			gaps = append(gaps, fmt.Sprintf("broker %d had more events than it could keep: %d are lost", b.NodeID,
+				pages[i].Lost))
 		}
 	}
 	if len(events) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
@@ -159,7 +164,9 @@ func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.P
 }
 
 // readTopic returns the new events in the topic. On error it returns those read so far.
-func (r *EventReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTopic) (events []*ledger.Event, err error) {
+func (r *EventReader) readTopic(
+	ctx context.Context, t *kmsg.MetadataResponseTopic,
+) (events []*ledger.Event, err error) {
 	at := partitionLeader{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
 	if at.leader < 0 {
 		return nil, kerr.LeaderNotAvailable
@@ -183,7 +190,8 @@ func (r *EventReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTop
 			}
 			for rec, err := range b.Records(record.InternalLimits) {
 				// Brokers write UTC. Some other zone offsets unmarshal but fail to marshal.
-				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil && e.Time.Location() == time.UTC {
+				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil &&
+					e.Time.Location() == time.UTC {
 					events = append(events, e)
 				}
 			}

@@ -58,7 +58,8 @@ type PartitionExplanation struct {
 	NextTime     *time.Time `json:"nextRecordTime"` // timestamp of the first unconsumed record
 	LogEndTime   *time.Time `json:"logEndTime"`     // max timestamp
 
-	Lag       int64    `json:"lag"`        // records to the high watermark, from the log start if the commit is below it
+	// records to the high watermark, from the log start if the commit is below it
+	Lag       int64    `json:"lag"`
 	StableLag int64    `json:"stableLag"`  // records to the last stable offset
 	LagTime   *Seconds `json:"lagSeconds"` // age of the first record that is not consumed
 	// UntilRetention is the minimum time until retention deletes the record at the committed offset.
@@ -71,7 +72,8 @@ type PartitionExplanation struct {
 	OpenProducer        int64  `json:"openTransactionProducerId"`
 	OpenTransactionalID string `json:"openTransactionalId,omitempty"`
 
-	// Recent is how many records were written in the last 15 minutes, RecentElsewhere the mean of the topic's other partitions.
+	// Recent is how many records were written in the last 15 minutes, RecentElsewhere the mean of the topic's other
+	// partitions.
 	Recent          int64 `json:"recentRecords"`
 	RecentElsewhere int64 `json:"recentRecordsElsewhere"`
 
@@ -138,7 +140,9 @@ func (e *Explainer) Explain(ctx context.Context) (Explanation, error) {
 }
 
 // explain collects the state of a group, omitting data that is unavailable or that the caller may not see.
-func explain(ctx context.Context, client *kgo.Client, group string, events []*ledger.Event, since time.Duration) (Explanation, error) {
+func explain(
+	ctx context.Context, client *kgo.Client, group string, events []*ledger.Event, since time.Duration,
+) (Explanation, error) {
 	now := time.Now()
 	what, adm := "explain group "+group, kadm.NewClient(client)
 	x, owner, err := membersOf(ctx, adm, "explain group "+group, group)
@@ -151,11 +155,14 @@ func explain(ctx context.Context, client *kgo.Client, group string, events []*le
 		return x, WrapError(what, err)
 	}
 	remembered := slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Group == group })
-	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 && (x.State == "Dead" || x.State == "") {
+	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 &&
+		(x.State == "Dead" || x.State == "") {
 		return x, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
 	}
 	committed.Each(func(o kadm.OffsetResponse) {
-		x.Partitions = append(x.Partitions, newPartitionExplanation(kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.At, o.LeaderEpoch, o.Metadata))
+		x.Partitions = append(x.Partitions,
+			newPartitionExplanation(kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.At, o.LeaderEpoch,
+				o.Metadata))
 	})
 	for at := range owner {
 		if _, ok := committed.Lookup(at.Topic, at.Partition); !ok {
@@ -179,14 +186,18 @@ func explain(ctx context.Context, client *kgo.Client, group string, events []*le
 
 func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32, metadata string) PartitionExplanation {
 	return PartitionExplanation{
-		Topic: at.Topic, Partition: at.Partition, Leader: -1, LeaderEpoch: -1, CommittedOffset: offset, CommittedEpoch: epoch, Metadata: metadata,
-		LogStart: -1, HighWatermark: -1, LastStableOffset: -1, ResolvedEpoch: -1, EpochEnd: -1, Lag: -1, StableLag: -1, OpenTransactionFrom: -1, OpenProducer: -1,
+		Topic: at.Topic, Partition: at.Partition, Leader: -1, LeaderEpoch: -1, CommittedOffset: offset,
+		CommittedEpoch: epoch, Metadata: metadata,
+		LogStart: -1, HighWatermark: -1, LastStableOffset: -1, ResolvedEpoch: -1, EpochEnd: -1, Lag: -1, StableLag: -1,
+		OpenTransactionFrom: -1, OpenProducer: -1,
 		Recent: -1, RecentElsewhere: -1, size: -1,
 	}
 }
 
 // membersOf describes a classic or KIP-848 group, and returns the owner's member ID for each assigned partition.
-func membersOf(ctx context.Context, adm *kadm.Client, what, group string) (Explanation, map[kafka.TopicPartition]string, error) {
+func membersOf(
+	ctx context.Context, adm *kadm.Client, what, group string,
+) (Explanation, map[kafka.TopicPartition]string, error) {
 	x := Explanation{Group: group, Members: []GroupMember{}, Partitions: []PartitionExplanation{}}
 	owner := map[kafka.TopicPartition]string{}
 	described, err := adm.DescribeGroups(ctx, group)
@@ -197,11 +208,14 @@ func membersOf(ctx context.Context, adm *kadm.Client, what, group string) (Expla
 	x.State, x.Protocol, x.Coordinator = g.State, g.Protocol, g.Coordinator.NodeID
 	if g.Err == nil && g.State != "Dead" {
 		x.Members = classicMembers(g)
-	} else if next, err := adm.DescribeConsumerGroups(ctx, group); err == nil && next[group].Err == nil && next[group].State != "" {
+	} else if next, err := adm.DescribeConsumerGroups(ctx, group); err == nil && next[group].Err == nil &&
+		next[group].State != "" {
 		g := next[group]
 		x.State, x.Protocol, x.Coordinator = g.State, "consumer", g.Coordinator.NodeID
 		for _, m := range g.Members {
-			member := GroupMember{MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{}}
+			member := GroupMember{
+				MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{},
+			}
 			if m.InstanceID != nil {
 				member.InstanceID = *m.InstanceID
 			}
@@ -307,7 +321,8 @@ func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now 
 			}
 		})
 		for _, d := range producers[p.Topic].Partitions[p.Partition].ActiveProducers {
-			if from := d.CurrentTxnStartOffset; from >= 0 && (p.OpenTransactionFrom < 0 || from < p.OpenTransactionFrom) {
+			if from := d.CurrentTxnStartOffset; from >= 0 &&
+				(p.OpenTransactionFrom < 0 || from < p.OpenTransactionFrom) {
 				p.OpenTransactionFrom, p.OpenProducer = from, d.ProducerID
 			}
 		}

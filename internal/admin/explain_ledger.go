@@ -27,7 +27,8 @@ func (x *Explanation) addRemoved(events []*ledger.Event, since time.Time) {
 		listed[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = true
 	}
 	for _, e := range events {
-		if at := (kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}); e.Kind == ledger.OffsetRemoved && e.Group == x.Group && !listed[at] && (gone || e.Time.After(since)) {
+		if at := (kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}); e.Kind == ledger.OffsetRemoved &&
+			e.Group == x.Group && !listed[at] && (gone || e.Time.After(since)) {
 			x.Partitions, listed[at] = append(x.Partitions, newPartitionExplanation(at, -1, -1, "")), true
 		}
 	}
@@ -41,13 +42,16 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 		clients[ledger.Client(m.ClientID, m.Host)] = true
 	}
 	for _, p := range x.Partitions {
-		read[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}], read[kafka.TopicPartition{Topic: p.Topic, Partition: -1}] = true, true
+		read[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}], read[kafka.TopicPartition{
+			Topic: p.Topic, Partition: -1,
+		}] = true, true
 	}
 	x.Events, x.Remarks = []*ledger.Event{}, []Remark{}
 	byTopic := map[string][]*ledger.Event{}
 	for _, e := range events {
 		ofNode := e.Topic == "" && (e.Kind == ledger.Disk || e.Kind == ledger.BrokerChange)
-		if e.Group != x.Group && (e.Group != "" || !ofNode && !read[kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}]) {
+		if e.Group != x.Group && (e.Group != "" ||
+			!ofNode && !read[kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}]) {
 			continue
 		}
 		if e.Kind == ledger.MemberJoined {
@@ -62,7 +66,9 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 		p := &x.Partitions[i]
 		at := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 		p.events = eventsOfLog(byTopic[p.Topic], at)
-		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool { return e.Kind == ledger.OffsetRemoved && Concerns(e, at) })
+		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool {
+			return e.Kind == ledger.OffsetRemoved && Concerns(e, at)
+		})
 		x.remarkOnResets(p, clients)
 	}
 	x.remarkOnMembers()
@@ -82,19 +88,26 @@ func (p *PartitionExplanation) last(kind ledger.Kind) *ledger.Event {
 // remarkOnResets reports past offset resets. By the time an operator looks, the consumer has usually committed again.
 func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string]bool) {
 	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
-	if e := lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == ledger.OutOfRange && clients[e.Actor] }); e != nil {
+	if e := lastEvent(p.events, func(e *ledger.Event) bool {
+		return e.Kind == ledger.OutOfRange && clients[e.Actor]
+	}); e != nil {
 		fetch := ledger.Decode[ledger.OutOfRangeInfo](e)
 		offset := fetch.Offset
-		why, advice := p.truncationCause(offset), "commit with leader epochs, so that consumers resume at the truncation offset instead of resetting"
+		why, advice := p.truncationCause(offset),
+			"commit with leader epochs, so that consumers resume at the truncation offset instead of resetting"
 		if offset < fetch.LogStart {
-			why, advice = p.deletionCause(offset), "set retention longer than the longest consumer downtime; auto.offset.reset=none raises an error instead of skipping records"
+			why, advice =
+				p.deletionCause(
+					offset), "set retention longer than the longest consumer downtime; auto.offset.reset=none raises an error instead of skipping records"
 		}
-		x.addRemark(e, advice, "%s: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
+		x.addRemark(e, advice,
+			"%s: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
 			name, e.Actor, offset, fetch.LogStart, fetch.LogEnd, why)
 	}
 	if e := p.last(ledger.CommitMovedBack); e != nil {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
-		x.addRemark(e, "unless this followed a reset or truncation, look for a seek in the application or a reset-offsets command",
+		x.addRemark(e,
+			"unless this followed a reset or truncation, look for a seek in the application or a reset-offsets command",
 			"%s: %s moved the committed offset back from %d to %d", name, e.Actor, moved.From, moved.To)
 	}
 	if e := p.last(ledger.UncleanElection); e != nil {
@@ -106,13 +119,17 @@ func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string
 			why = requested.Actor + " requested this election, which no setting prevents"
 		}
 		x.addRemark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
-			"%s: broker %d was elected though it was not in sync: records from offset %d on are lost, and their offsets are reused", name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
+			"%s: broker %d was elected though it was not in sync: records from offset %d on are lost, and their offsets are reused",
+			name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 	}
 	if e := p.last(ledger.ISRChange); e != nil && e.Warning {
-		x.addRemark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)", name, e.Message, e.Cause)
+		x.addRemark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)",
+			name, e.Message, e.Cause)
 	}
 	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
-		x.addRemark(e, "the next consumer started according to auto.offset.reset", "%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, e.Cause)
+		x.addRemark(e, "the next consumer started according to auto.offset.reset",
+			"%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset,
+			e.Cause)
 	}
 }
 
@@ -122,15 +139,22 @@ func (x *Explanation) remarkOnMembers() {
 		reason       ledger.Reason
 		what, advice string
 	}{
-		{ledger.PollTimeout, "polled too slowly", "processing one poll takes longer than max.poll.interval.ms: raise it or lower max.poll.records; uncommitted records are redelivered"},
-		{ledger.SessionTimeout, "stopped heartbeating", "look for a crash, a long pause or a network fault on that host; uncommitted records are redelivered"},
+		{
+			ledger.PollTimeout, "polled too slowly",
+			"processing one poll takes longer than max.poll.interval.ms: raise it or lower max.poll.records; uncommitted records are redelivered",
+		},
+		{
+			ledger.SessionTimeout, "stopped heartbeating",
+			"look for a crash, a long pause or a network fault on that host; uncommitted records are redelivered",
+		},
 	} {
 		left := slices.DeleteFunc(slices.Clone(x.Events), func(e *ledger.Event) bool {
 			return e.Kind != ledger.MemberLeft || e.Reason != trouble.reason
 		})
 		if len(left) > 0 {
 			e := left[len(left)-1]
-			x.addRemark(e, trouble.advice, "%s %s and dropped out of the group, last %s: %s", display.Plural(len(left), "member"), trouble.what, e.Actor, e.Cause)
+			x.addRemark(e, trouble.advice, "%s %s and dropped out of the group, last %s: %s",
+				display.Plural(len(left), "member"), trouble.what, e.Actor, e.Cause)
 		}
 	}
 }
@@ -145,7 +169,9 @@ func (x *Explanation) remarkOnDisks() {
 			continue
 		}
 		if seen[where] = true; e.Warning {
-			x.addRemark(e, "stele cluster log-dirs shows its state and disk usage; log.dir.reserve.bytes sets the space that is kept free", "%s: %s (%s)", where, e.Message, e.Cause)
+			x.addRemark(
+				e, "stele cluster log-dirs shows its state and disk usage; log.dir.reserve.bytes sets the space that is kept free",
+				"%s: %s (%s)", where, e.Message, e.Cause)
 		}
 	}
 }
@@ -153,7 +179,8 @@ func (x *Explanation) remarkOnDisks() {
 // deletionCause returns a clause that explains why the log start offset passed offset, or "" if unknown.
 func (p *PartitionExplanation) deletionCause(offset int64) string {
 	for _, e := range p.events { // the first match is normally the leader's
-		if moved := ledger.Decode[ledger.LogStartInfo](e); e.Kind == ledger.LogStart && moved.From <= offset && offset < moved.To {
+		if moved := ledger.Decode[ledger.LogStartInfo](e); e.Kind == ledger.LogStart && moved.From <= offset &&
+			offset < moved.To {
 			return fmt.Sprintf("; offset %d was deleted at %s (cause: %s)", offset, display.Time(&e.Time), e.Cause)
 		}
 	}
@@ -173,14 +200,16 @@ func (p *PartitionExplanation) truncationCause(offset int64) string {
 	if e == nil {
 		return ""
 	}
-	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %d", display.Time(&e.Time), e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
+	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %d",
+		display.Time(&e.Time), e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 }
 
 // diagnoseFromEvents detects a removed offset, or a truncation below a commit without an epoch; no API shows either. It
 // reports whether it set a finding.
 func (p *PartitionExplanation) diagnoseFromEvents() bool {
 	if e := p.removed; e != nil && p.CommittedOffset < 0 {
-		p.setFinding(FindingRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s", ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, display.Time(&e.Time), e.Cause), "")
+		p.setFinding(FindingRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s",
+			ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, display.Time(&e.Time), e.Cause), "")
 		if !p.topicGone {
 			p.Advice = "consumers will apply auto.offset.reset and may skip or repeat records; run stele group reset-offsets before they start"
 			if e.Reason == ledger.TopicDeleted {
@@ -190,16 +219,21 @@ func (p *PartitionExplanation) diagnoseFromEvents() bool {
 		return true
 	}
 	// If the group's last event on this partition follows the election, the commit refers to the new log.
-	cut, commit := p.uncleanElectionBelow(p.CommittedOffset), lastEvent(p.events, func(e *ledger.Event) bool { return e.Group != "" })
-	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil || commit.Time.After(cut.Time) {
+	cut, commit := p.uncleanElectionBelow(p.CommittedOffset),
+		lastEvent(p.events, func(e *ledger.Event) bool { return e.Group != "" })
+	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil ||
+		commit.Time.After(cut.Time) {
 		return false
 	}
 	// Not every commit is an event: one at another offset may have been made after the election.
-	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, FindingTruncated, "the log was truncated below it"
-	if ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
+	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, FindingTruncated,
+		"the log was truncated below it"
+	if ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset != p.CommittedOffset &&
+		p.CommittedOffset <= p.HighWatermark {
 		finding, below = FindingMaybeTruncated, "if it was made before this election, the log was truncated below it"
 	}
-	next := fmt.Sprintf("a consumer cannot detect this: it resumes at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
+	next := fmt.Sprintf("a consumer cannot detect this: it resumes at %d and never reads the new records %d to %d",
+		p.CommittedOffset, end, p.CommittedOffset-1)
 	if p.CommittedOffset > p.HighWatermark {
 		next = "a consumer is out of range and resets by auto.offset.reset"
 	}

@@ -32,12 +32,17 @@ const (
 	FindingFine           = "fine"
 )
 
-var findingsBySeverity = []string{FindingTopicGone, FindingUnavailable, FindingTruncated, FindingMaybeTruncated, FindingRemoved, FindingEpochUnknown, FindingBelowLogStart, FindingAboveLogEnd, FindingAtRisk, FindingHistory, FindingUnassigned, FindingTransaction, FindingHot, FindingNoCommit, FindingBehind, FindingUnchecked, FindingFine}
+var findingsBySeverity = []string{
+	FindingTopicGone, FindingUnavailable, FindingTruncated, FindingMaybeTruncated, FindingRemoved, FindingEpochUnknown,
+	FindingBelowLogStart, FindingAboveLogEnd, FindingAtRisk, FindingHistory, FindingUnassigned, FindingTransaction,
+	FindingHot, FindingNoCommit, FindingBehind, FindingUnchecked, FindingFine,
+}
 
 // riskTime is the time until deletion below which unconsumed records are reported as at risk.
 const riskTime = time.Hour
 
-// A partition is hot when it is at least hotLag records behind, and got hotFactor times as many as the others within recentTime.
+// A partition is hot when it is at least hotLag records behind, and got hotFactor times as many as the others within
+// recentTime.
 const (
 	hotLag     = 100
 	hotFactor  = 5
@@ -86,7 +91,8 @@ func (p *PartitionExplanation) untilRetention(now time.Time) (left time.Duration
 	if keep := saturate.Millis(p.retention.ms); keep >= 0 && keep < saturate.MaxDuration && p.NextTime != nil {
 		left, ok = max(0, p.NextTime.Add(keep).Sub(now)), true
 	}
-	if p.retention.bytes >= 0 && p.size > 0 && p.HighWatermark > p.LogStart && p.LogStartTime != nil && p.LogEndTime != nil {
+	if p.retention.bytes >= 0 && p.size > 0 && p.HighWatermark > p.LogStart && p.LogStartTime != nil &&
+		p.LogEndTime != nil {
 		perRecord := float64(p.size) / float64(p.HighWatermark-p.LogStart)
 		span := p.LogEndTime.Sub(*p.LogStartTime).Seconds()
 		if headroom := float64(p.retention.bytes) - perRecord*float64(p.Lag); span > 0 {
@@ -104,7 +110,9 @@ func (x *Explanation) rates(before *Explanation) {
 	span := x.At.Sub(before.At).Seconds()
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
-		j := slices.IndexFunc(before.Partitions, func(b PartitionExplanation) bool { return b.Topic == p.Topic && b.Partition == p.Partition })
+		j := slices.IndexFunc(before.Partitions, func(b PartitionExplanation) bool {
+			return b.Topic == p.Topic && b.Partition == p.Partition
+		})
 		if j < 0 || span <= 0 {
 			continue
 		}
@@ -138,7 +146,9 @@ func (x *Explanation) diagnose() {
 	case len(x.Partitions) == 0 && len(x.Members) == 0:
 		x.Verdict = "no member and no committed offset: the group has expired or was never used"
 	case len(x.Partitions) == 0:
-		x.Verdict = fmt.Sprintf("%d members, and no partition is assigned or committed: their subscription may match no topic", len(x.Members))
+		x.Verdict = fmt.Sprintf(
+			"%d members, and no partition is assigned or committed: their subscription may match no topic",
+			len(x.Members))
 	case counts[FindingFine] == len(x.Partitions) && len(x.Remarks) > 0:
 		x.Verdict = "caught up now, but see what happened"
 	case counts[FindingFine] == len(x.Partitions):
@@ -166,7 +176,8 @@ func (p *PartitionExplanation) diagnose(members bool) {
 func (p *PartitionExplanation) diagnosePosition() bool {
 	switch {
 	case p.topicGone:
-		p.setFinding(FindingTopicGone, "the topic or the partition does not exist any more; the commit was left behind", fmt.Sprintf("if this is intended, run stele group delete or let the offset expire; a new topic %s would not start at this offset", p.Topic))
+		p.setFinding(FindingTopicGone, "the topic or the partition does not exist any more; the commit was left behind",
+			fmt.Sprintf("if this is intended, run stele group delete or let the offset expire; a new topic %s would not start at this offset", p.Topic))
 	case p.Leader < 0 || p.HighWatermark < 0 || p.LogStart < 0:
 		cause := "its leader does not respond"
 		if p.Leader < 0 {
@@ -175,29 +186,43 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		if p.problem != "" {
 			cause += " (" + p.problem + ")"
 		}
-		p.setFinding(FindingUnavailable, cause+": the partition cannot be read or written", fmt.Sprintf("stele topic describe %s shows its replicas; start their nodes", p.Topic))
+		p.setFinding(FindingUnavailable, cause+": the partition cannot be read or written",
+			fmt.Sprintf("stele topic describe %s shows its replicas; start their nodes", p.Topic))
 	case p.CommittedOffset < 0:
 		p.setFinding(FindingNoCommit, "nothing is committed: consumers start according to auto.offset.reset", "")
 		if p.MemberID != "" {
 			p.Verdict = "assigned, and nothing is committed yet: after a restart the consumer applies auto.offset.reset again"
 		}
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.EpochEnd < p.CommittedOffset:
-		p.setFinding(FindingTruncated, fmt.Sprintf("an unclean election truncated records below the commit: the log differs from %d on or below, %s before the commit", p.EpochEnd, display.Plural(int(p.CommittedOffset-p.EpochEnd), "record")),
-			fmt.Sprintf("the stele and Java consumers resume at %d; the records they processed at %d to %d are gone, and those offsets are reused", p.EpochEnd, p.EpochEnd, p.CommittedOffset-1))
+		p.setFinding(FindingTruncated,
+			fmt.Sprintf("an unclean election truncated records below the commit: the log differs from %d on or below, %s before the commit",
+				p.EpochEnd, display.Plural(int(p.CommittedOffset-p.EpochEnd), "record")),
+			fmt.Sprintf("the stele and Java consumers resume at %d; the records they processed at %d to %d are gone, and those offsets are reused",
+				p.EpochEnd, p.EpochEnd, p.CommittedOffset-1))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch < 0 && p.CommittedEpoch > p.LeaderEpoch && p.LeaderEpoch >= 0:
-		p.setFinding(FindingEpochUnknown, fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was recreated, or the commit comes from another cluster", p.CommittedEpoch, p.LeaderEpoch),
+		p.setFinding(FindingEpochUnknown,
+			fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was recreated, or the commit comes from another cluster",
+				p.CommittedEpoch, p.LeaderEpoch),
 			"consumers reset by auto.offset.reset; choose the offset with stele group reset-offsets")
 	case p.CommittedOffset < p.LogStart:
-		p.setFinding(FindingBelowLogStart, fmt.Sprintf("%s from %d to %d were deleted before they were consumed: the log starts at %d", display.Plural(int(p.LogStart-p.CommittedOffset), "record"), p.CommittedOffset, p.LogStart-1, p.LogStart),
-			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more; lengthen retention.ms or retention.bytes of %s, or consume faster", p.LogStart, display.Plural(int(p.HighWatermark-p.LogStart), "record"), p.Topic))
+		p.setFinding(FindingBelowLogStart,
+			fmt.Sprintf("%s from %d to %d were deleted before they were consumed: the log starts at %d",
+				display.Plural(int(p.LogStart-p.CommittedOffset), "record"), p.CommittedOffset, p.LogStart-1,
+				p.LogStart),
+			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more; lengthen retention.ms or retention.bytes of %s, or consume faster",
+				p.LogStart, display.Plural(int(p.HighWatermark-p.LogStart), "record"), p.Topic))
 		p.Verdict += p.deletionCause(p.CommittedOffset)
 	case p.CommittedOffset > p.HighWatermark && (p.CommittedEpoch < 0 || p.ResolvedEpoch < 0):
-		p.setFinding(FindingAboveLogEnd, fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch: the log was truncated or recreated, or the offset belongs to another log", display.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
+		p.setFinding(FindingAboveLogEnd,
+			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch: the log was truncated or recreated, or the offset belongs to another log",
+				display.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
 			"consumers reset by auto.offset.reset; commit with epochs (records or positions, not bare offsets)")
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.ResolvedEpoch < p.CommittedEpoch:
-		p.setFinding(FindingHistory, fmt.Sprintf("the leader knows no epoch %d, and has records of epoch %d up to %d instead: any consumed records of epoch %d have been replaced", p.CommittedEpoch, p.ResolvedEpoch, p.EpochEnd, p.CommittedEpoch),
+		p.setFinding(FindingHistory,
+			fmt.Sprintf("the leader knows no epoch %d, and has records of epoch %d up to %d instead: any consumed records of epoch %d have been replaced",
+				p.CommittedEpoch, p.ResolvedEpoch, p.EpochEnd, p.CommittedEpoch),
 			"compare the consumed records with the log below the commit; clients cannot detect this")
 	default:
 		return false
@@ -213,23 +238,34 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 	}
 	switch {
 	case p.atRisk():
-		p.setFinding(FindingAtRisk, fmt.Sprintf("%s; retention may delete from %d on in %s", behind, p.CommittedOffset, display.Duration(time.Duration(*p.UntilRetention))),
-			fmt.Sprintf("stele topic alter %s --config retention.ms=... (now %d; retention.bytes %d), or consume faster", p.Topic, p.retention.ms, p.retention.bytes))
+		p.setFinding(FindingAtRisk, fmt.Sprintf("%s; retention may delete from %d on in %s", behind, p.CommittedOffset,
+			display.Duration(time.Duration(*p.UntilRetention))),
+			fmt.Sprintf(
+				"stele topic alter %s --config retention.ms=... (now %d; retention.bytes %d), or consume faster",
+				p.Topic, p.retention.ms, p.retention.bytes))
 	case p.Lag > 0 && p.StableLag == 0:
-		p.setFinding(FindingTransaction, fmt.Sprintf("%s; read_committed consumers cannot pass the last stable offset %d", behind, p.LastStableOffset), fmt.Sprintf("stele topic producers %s --partition %d --open shows whose transaction is open", p.Topic, p.Partition))
+		p.setFinding(FindingTransaction,
+			fmt.Sprintf("%s; read_committed consumers cannot pass the last stable offset %d", behind,
+				p.LastStableOffset),
+			fmt.Sprintf("stele topic producers %s --partition %d --open shows whose transaction is open", p.Topic,
+				p.Partition))
 		if p.OpenTransactionFrom >= 0 {
-			p.Verdict += fmt.Sprintf(": the transaction of producer id %d is open from %d on", p.OpenProducer, p.OpenTransactionFrom)
+			p.Verdict += fmt.Sprintf(": the transaction of producer id %d is open from %d on", p.OpenProducer,
+				p.OpenTransactionFrom)
 		}
 		if p.OpenTransactionalID != "" {
 			p.Verdict += fmt.Sprintf(" (transactional id %q)", p.OpenTransactionalID)
 			p.Advice = "have that producer commit or abort, or wait for its transaction.timeout.ms; stele txn describe shows since when it is open"
 		}
 	case p.Lag > 0 && p.MemberID == "" && members:
-		p.setFinding(FindingUnassigned, behind+"; no member has this partition", "do the members subscribe to "+p.Topic+"? stele group describe shows their assignments")
+		p.setFinding(FindingUnassigned, behind+"; no member has this partition",
+			"do the members subscribe to "+p.Topic+"? stele group describe shows their assignments")
 	case p.Lag > 0 && p.MemberID == "":
 		p.setFinding(FindingUnassigned, behind+"; no member consumes", "start its consumers")
 	case p.Lag >= hotLag && p.RecentElsewhere >= 0 && p.Recent >= max(hotLag, hotFactor*p.RecentElsewhere):
-		p.setFinding(FindingHot, fmt.Sprintf("%s; it got %d records in the last %s, the topic's other partitions %d on average", behind, p.Recent, display.Duration(recentTime), p.RecentElsewhere),
+		p.setFinding(FindingHot,
+			fmt.Sprintf("%s; it got %d records in the last %s, the topic's other partitions %d on average", behind,
+				p.Recent, display.Duration(recentTime), p.RecentElsewhere),
 			"look at the producers' keys or partitioner; more members do not help, since one partition is read by one member")
 	case p.Lag > 0:
 		p.setFinding(FindingBehind, behind, "")
@@ -247,7 +283,8 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 			}
 		}
 	case p.CommittedEpoch < 0:
-		p.setFinding(FindingUnchecked, "caught up; the commit has no epoch: a truncation below it would go unnoticed", "commit records or positions, not bare offsets")
+		p.setFinding(FindingUnchecked, "caught up; the commit has no epoch: a truncation below it would go unnoticed",
+			"commit records or positions, not bare offsets")
 	default:
 		p.setFinding(FindingFine, "caught up", "")
 	}

@@ -62,11 +62,16 @@ func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, 
 	if x.State == "Dead" && len(committed) == 0 {
 		return Group{}, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
 	}
-	view := Group{Group: group, State: x.State, Protocol: x.Protocol, Coordinator: x.Coordinator, Members: x.Members, Offsets: []GroupOffset{}}
+	view := Group{
+		Group: group, State: x.State, Protocol: x.Protocol, Coordinator: x.Coordinator, Members: x.Members,
+		Offsets: []GroupOffset{},
+	}
 	offsets := committed.Sorted()
 	for tp := range owner {
 		if _, ok := committed.Lookup(tp.Topic, tp.Partition); !ok { // assigned, and nothing committed yet
-			offsets = append(offsets, kadm.OffsetResponse{Offset: kadm.Offset{Topic: tp.Topic, Partition: tp.Partition, At: -1, LeaderEpoch: -1}})
+			offsets = append(offsets, kadm.OffsetResponse{
+				Offset: kadm.Offset{Topic: tp.Topic, Partition: tp.Partition, At: -1, LeaderEpoch: -1},
+			})
 		}
 	}
 	slices.SortFunc(offsets, func(a, b kadm.OffsetResponse) int {
@@ -87,8 +92,9 @@ func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, 
 	}
 	for _, offset := range offsets {
 		row := GroupOffset{
-			Topic: offset.Topic, Partition: offset.Partition, CommittedOffset: offset.At, CommittedEpoch: offset.LeaderEpoch,
-			HighWatermark: -1, Lag: -1, Metadata: offset.Metadata,
+			Topic: offset.Topic, Partition: offset.Partition, CommittedOffset: offset.At,
+			CommittedEpoch: offset.LeaderEpoch,
+			HighWatermark:  -1, Lag: -1, Metadata: offset.Metadata,
 			MemberID: owner[kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}],
 		}
 		if end, ok := ends.Lookup(offset.Topic, offset.Partition); ok && end.Err == nil {
@@ -108,7 +114,9 @@ func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, 
 func classicMembers(g kadm.DescribedGroup) []GroupMember {
 	members := []GroupMember{}
 	for _, m := range g.Members {
-		member := GroupMember{MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{}}
+		member := GroupMember{
+			MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{},
+		}
 		if m.InstanceID != nil {
 			member.InstanceID = *m.InstanceID
 		}
@@ -135,7 +143,10 @@ type offsetTarget struct {
 }
 
 // targetOffsets resolves the target to an offset per partition, clamped to the log's range.
-func targetOffsets(ctx context.Context, adm *kadm.Client, target ResetTarget, committed kadm.OffsetResponses, starts, ends kadm.ListedOffsets) (map[kafka.TopicPartition]offsetTarget, error) {
+func targetOffsets(
+	ctx context.Context, adm *kadm.Client, target ResetTarget, committed kadm.OffsetResponses,
+	starts, ends kadm.ListedOffsets,
+) (map[kafka.TopicPartition]offsetTarget, error) {
 	listed, shift, fixed := ends, int64(0), int64(-1)
 	relative := false
 	var err error
@@ -249,14 +260,17 @@ type OffsetChange struct {
 
 // ResetOffsets computes new offsets for a group without members, and commits them if target.Execute is set. isNew
 // reports that the group did not exist before.
-func ResetOffsets(ctx context.Context, adm *kadm.Client, group string, target ResetTarget) (rows []OffsetChange, isNew bool, err error) {
+func ResetOffsets(
+	ctx context.Context, adm *kadm.Client, group string, target ResetTarget,
+) (rows []OffsetChange, isNew bool, err error) {
 	what := "reset offsets of group " + group
 	x, _, err := membersOf(ctx, adm, what, group)
 	if err != nil {
 		return nil, false, err
 	}
 	if len(x.Members) > 0 {
-		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, x.State, len(x.Members))
+		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, x.State,
+			len(x.Members))
 	}
 	committed, err := adm.FetchOffsets(ctx, group)
 	if err != nil {

@@ -70,7 +70,8 @@ func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []Broker) ([
 		})
 	}
 	requested.Wait()
-	return append([]LogDir{}, slices.Concat(found...)...), slices.DeleteFunc(failure, func(err error) bool { return err == nil })
+	return append([]LogDir{}, slices.Concat(found...)...), slices.DeleteFunc(failure,
+		func(err error) bool { return err == nil })
 }
 
 // DescribeLogDirs returns the log directories of all brokers with their replicas. missing is set if some brokers are
@@ -101,7 +102,10 @@ func DescribeLogDirs(ctx context.Context, client *kgo.Client) (views []LogDir, m
 }
 
 func newLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
-	view := LogDir{Broker: broker, Dir: dir.Dir, State: "online", Total: dir.TotalBytes, Usable: dir.UsableBytes, Replicas: []Replica{}}
+	view := LogDir{
+		Broker: broker, Dir: dir.Dir, State: "online", Total: dir.TotalBytes, Usable: dir.UsableBytes,
+		Replicas: []Replica{},
+	}
 	switch err := kerr.ErrorForCode(dir.ErrorCode); {
 	case err == kerr.KafkaStorageError:
 		view.State = "offline"

@@ -54,9 +54,13 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 	}
 	p, ok := topics[at.Topic].Partitions[at.Partition]
 	if !ok {
-		return nil, fmt.Errorf("%s: no such partition: the topic has %d, numbered from 0", what, len(topics[at.Topic].Partitions))
+		return nil, fmt.Errorf("%s: no such partition: the topic has %d, numbered from 0", what,
+			len(topics[at.Topic].Partitions))
 	}
-	h := &PartitionHistory{Topic: at.Topic, Partition: at.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: orEmpty(p.ISR), Events: []*ledger.Event{}}
+	h := &PartitionHistory{
+		Topic: at.Topic, Partition: at.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas,
+		ISR: orEmpty(p.ISR), Events: []*ledger.Event{},
+	}
 	h.epoch(p.LeaderEpoch).Leader = p.Leader
 	var events []*ledger.Event
 	reader := NewEventReader(client)
@@ -64,7 +68,8 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 	if reader.Missing != nil {
 		h.Missing = append(h.Missing, reader.Missing)
 	}
-	if err := h.readEpochs(ctx, client, partitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
+	if err := h.readEpochs(ctx, client,
+		partitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
 		h.Gaps = append(h.Gaps, WrapError("request epoch end offsets from the leader", err).Error())
 		h.Missing = append(h.Missing, offsetsMissing(at.Topic))
 	}
@@ -87,14 +92,17 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 
 // epoch finds or inserts the entry for an epoch. The pointer is valid until the next call.
 func (h *PartitionHistory) epoch(epoch int32) *LeaderEpoch {
-	i, found := slices.BinarySearchFunc(h.Epochs, epoch, func(v LeaderEpoch, epoch int32) int { return int(v.Epoch - epoch) })
+	i, found := slices.BinarySearchFunc(h.Epochs, epoch, func(v LeaderEpoch, epoch int32) int {
+		return int(v.Epoch - epoch)
+	})
 	if !found {
 		h.Epochs = slices.Insert(h.Epochs, i, LeaderEpoch{Epoch: epoch, StartOffset: -1, EndOffset: -1, Leader: -1})
 	}
 	return &h.Epochs[i]
 }
 
-// readEpochs walks the leader's epoch cache from the newest down: an epoch starts where the one before it ends (KIP-101).
+// readEpochs walks the leader's epoch cache from the newest down: an epoch starts where the one before it ends
+// (KIP-101).
 func (h *PartitionHistory) readEpochs(ctx context.Context, client *kgo.Client, at partitionLeader) error {
 	if at.leader < 0 {
 		return kerr.LeaderNotAvailable

@@ -30,7 +30,9 @@ func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset 
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = at.partition, offset, maxBytes
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, maxBytes, -1
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+	req.Topics = []kmsg.FetchRequestTopic{
+		{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}},
+	}
 	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
 		return nil, cmp.Or(err, errPartitionOmitted)
@@ -62,7 +64,9 @@ func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Partition, p.Timestamp = at.partition, -2 // earliest
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: at.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
+	req.Topics = []kmsg.ListOffsetsRequestTopic{
+		{Topic: at.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}},
+	}
 	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
 		return -1, cmp.Or(err, errPartitionOmitted)
@@ -73,12 +77,16 @@ func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int
 
 // endOfEpoch returns the largest epoch that does not exceed the requested one, and its end offset. Both are -1 if there
 // is none.
-func (at partitionLeader) endOfEpoch(ctx context.Context, client *kgo.Client, requested int32) (epoch int32, end int64, err error) {
+func (at partitionLeader) endOfEpoch(
+	ctx context.Context, client *kgo.Client, requested int32,
+) (epoch int32, end int64, err error) {
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 	p.Partition, p.LeaderEpoch = at.partition, requested
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
-	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: at.topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
+	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{
+		{Topic: at.topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}},
+	}
 	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
 		return -1, -1, cmp.Or(err, errPartitionOmitted)

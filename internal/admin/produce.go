@@ -26,7 +26,9 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 		}
 	}
 	if len(leaderless) > 0 {
-		return fmt.Sprintf("partition %s of %s has no leader; see `stele topic describe %s` and `stele cluster log-dirs`", strings.Join(leaderless, ", "), topic, topic)
+		return fmt.Sprintf(
+			"partition %s of %s has no leader; see `stele topic describe %s` and `stele cluster log-dirs`",
+			strings.Join(leaderless, ", "), topic, topic)
 	}
 	var brokers []Broker
 	for _, b := range metadata.Brokers {
@@ -38,7 +40,8 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 	}
 	for _, d := range dirs {
 		if d.DiskSpace != nil && d.DiskSpace.Level == "reserve" {
-			return fmt.Sprintf("log directory %s of broker %d is full (%s free); writes resume when space is freed", d.Dir, d.Broker, display.Bytes(d.Usable))
+			return fmt.Sprintf("log directory %s of broker %d is full (%s free); writes resume when space is freed",
+				d.Dir, d.Broker, display.Bytes(d.Usable))
 		}
 	}
 	return ""

@@ -28,7 +28,9 @@ type TopicProducers struct {
 
 // DescribeProducers returns the producers of the partitions, or of all if none is given (KIP-664). With open it
 // returns only those with an open transaction.
-func DescribeProducers(ctx context.Context, adm *kadm.Client, topic string, partitions []int32, open bool) (TopicProducers, error) {
+func DescribeProducers(
+	ctx context.Context, adm *kadm.Client, topic string, partitions []int32, open bool,
+) (TopicProducers, error) {
 	what := "describe producers of " + topic
 	details, err := adm.ListTopicsWithInternal(ctx, topic)
 	if err != nil {
@@ -60,7 +62,10 @@ func DescribeProducers(ctx context.Context, adm *kadm.Client, topic string, part
 			if open && d.CurrentTxnStartOffset < 0 {
 				continue
 			}
-			view.Producers = append(view.Producers, Producer{p.Partition, d.ProducerID, d.ProducerEpoch, d.LastSequence, d.LastTimestamp, d.CoordinatorEpoch, d.CurrentTxnStartOffset})
+			view.Producers = append(view.Producers, Producer{
+				p.Partition, d.ProducerID, d.ProducerEpoch, d.LastSequence, d.LastTimestamp, d.CoordinatorEpoch,
+				d.CurrentTxnStartOffset,
+			})
 		}
 	}
 	slices.SortStableFunc(view.Producers, func(a, b Producer) int { return int(a.Partition - b.Partition) })

@@ -58,7 +58,10 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 	for _, b := range brokers.(*kmsg.DescribeClusterResponse).Brokers {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		resource := kmsg.NewDescribeConfigsRequestResource()
-		resource.ResourceType, resource.ResourceName, resource.ConfigNames = kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(b.NodeID)), []string{"controller.quorum.voters", "controller.quorum.bootstrap.servers"}
+		resource.ResourceType, resource.ResourceName, resource.ConfigNames =
+			kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(b.NodeID)), []string{
+				"controller.quorum.voters", "controller.quorum.bootstrap.servers",
+			}
 		req.Resources = append(req.Resources, resource)
 		attempt, cancel := context.WithTimeout(limited, time.Second)
 		response, err := client.Broker(int(b.NodeID)).Request(attempt, req)

@@ -91,7 +91,9 @@ func awaitQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []ka
 
 // AlterQuotas changes the client quotas of an entity (KIP-546) and waits briefly until they are visible. With dryRun it
 // only validates the change.
-func AlterQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool) error {
+func AlterQuotas(
+	ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool,
+) error {
 	alter := adm.AlterClientQuotas
 	if dryRun {
 		alter = adm.ValidateAlterClientQuotas

@@ -58,7 +58,9 @@ func (r *Reassigner) Execute(ctx context.Context, l *Layout, plan Plan) (*PlanSt
 		}
 	}
 	if _, err := r.assign(ctx, req); err != nil {
-		return nil, fmt.Errorf("%w; other moves of the plan may have started: `stele partition reassign undo` rolls them back", err)
+		return nil,
+			fmt.Errorf("%w; other moves of the plan may have started: `stele partition reassign undo` rolls them back",
+				err)
 	}
 	if r.NoWait {
 		return r.currentStatus(ctx, plan)
@@ -71,7 +73,9 @@ func (r *Reassigner) Execute(ctx context.Context, l *Layout, plan Plan) (*PlanSt
 }
 
 // assign sends req and returns the changed partitions, even on error. Cancelling a finished move is not an error.
-func (r *Reassigner) assign(ctx context.Context, req kadm.AlterPartitionAssignmentsReq) (changed kadm.TopicsSet, err error) {
+func (r *Reassigner) assign(
+	ctx context.Context, req kadm.AlterPartitionAssignmentsReq,
+) (changed kadm.TopicsSet, err error) {
 	responses, err := r.adm.AlterPartitionAssignments(ctx, req)
 	if err != nil {
 		return nil, WrapError("reassign partitions", err)
@@ -114,7 +118,8 @@ func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, errors.New("interrupted; the reassignment continues: run this again to follow it, or `stele partition reassign pause` or `cancel`")
+			return nil,
+				errors.New("interrupted; the reassignment continues: run this again to follow it, or `stele partition reassign pause` or `cancel`")
 		case <-time.After(pause):
 		}
 	}
@@ -142,7 +147,8 @@ func (c *rateMeter) sample(left int64, now time.Time) string {
 		return ", not catching up: paused, or producers write faster than the throttle (`stele partition throttle`)"
 	}
 	rate := float64(first.left-left) / span.Seconds()
-	return fmt.Sprintf(", %s/s, about %v left", display.Bytes(int64(rate)), saturate.Seconds(float64(left)/rate+1).Truncate(time.Second))
+	return fmt.Sprintf(", %s/s, about %v left", display.Bytes(int64(rate)),
+		saturate.Seconds(float64(left)/rate+1).Truncate(time.Second))
 }
 
 // Verify returns the plan's status, with an error unless the plan is done. If it is done, Verify removes the throttle
@@ -153,7 +159,8 @@ func (r *Reassigner) Verify(ctx context.Context, l *Layout, plan Plan) (*PlanSta
 		return &v, err
 	}
 	if v.Done < len(plan.Partitions) {
-		return &v, fmt.Errorf("the plan is not done: %s; `stele partition reassign execute` starts it or waits for it", v.summary())
+		return &v, fmt.Errorf("the plan is not done: %s; `stele partition reassign execute` starts it or waits for it",
+			v.summary())
 	}
 	if err := errors.Join(r.unthrottle(ctx, l, plan), r.electPreferred(ctx, l.only(plan, moveDone))); err != nil {
 		return &v, err
@@ -177,7 +184,9 @@ func (r *Reassigner) electPreferred(ctx context.Context, plan Plan) error {
 		return WrapError("elect the preferred leaders", err)
 	}
 	for _, m := range plan.Partitions {
-		if err := results[m.Topic][m.Partition].Err; !slices.Contains([]error{nil, kerr.ElectionNotNeeded, kerr.PreferredLeaderNotAvailable}, err) {
+		if err := results[m.Topic][m.Partition].Err; !slices.Contains([]error{
+			nil, kerr.ElectionNotNeeded, kerr.PreferredLeaderNotAvailable,
+		}, err) {
 			return WrapError("elect the preferred leader of "+m.String(), err)
 		}
 	}
@@ -188,7 +197,8 @@ func (r *Reassigner) electPreferred(ctx context.Context, plan Plan) error {
 func (r *Reassigner) Pause(ctx context.Context, l *Layout, plan Plan) (*PlanStatus, error) {
 	plan = l.underWay(plan)
 	if len(l.only(plan, moveCopying).Partitions) == 0 {
-		return nil, errors.New("nothing of this plan is being copied; `stele partition reassign verify` shows its state")
+		return nil,
+			errors.New("nothing of this plan is being copied; `stele partition reassign verify` shows its state")
 	}
 	if err := r.halt(ctx, l, plan); err != nil {
 		return nil, err

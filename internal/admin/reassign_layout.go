@@ -55,7 +55,9 @@ func (r *Reassigner) Layout(ctx context.Context, topics []string) (*Layout, erro
 	if err != nil {
 		return nil, WrapError("describe topics", err)
 	}
-	l := &Layout{brokers: map[int32]brokerLayout{}, partitions: map[kafka.TopicPartition]partitionLayout{}, moving: moving}
+	l := &Layout{
+		brokers: map[int32]brokerLayout{}, partitions: map[kafka.TopicPartition]partitionLayout{}, moving: moving,
+	}
 	for _, b := range resp.Brokers {
 		l.brokers[b.NodeID] = brokerLayout{rack: stringOrEmpty(b.Rack), free: -1}
 	}
@@ -64,7 +66,9 @@ func (r *Reassigner) Layout(ctx context.Context, topics []string) (*Layout, erro
 			return nil, WrapError("describe topic "+stringOrEmpty(t.Topic), err)
 		}
 		for _, p := range t.Partitions {
-			l.partitions[kafka.TopicPartition{Topic: stringOrEmpty(t.Topic), Partition: p.Partition}] = partitionLayout{p.Leader, p.Replicas, p.ISR, map[int32]int64{}}
+			l.partitions[kafka.TopicPartition{Topic: stringOrEmpty(t.Topic), Partition: p.Partition}] = partitionLayout{
+				p.Leader, p.Replicas, p.ISR, map[int32]int64{},
+			}
 		}
 	}
 	l.readSizes(ctx, client)
@@ -127,7 +131,10 @@ func listMoves(ctx context.Context, client *kgo.Client) (map[kafka.TopicPartitio
 	moving := map[kafka.TopicPartition]Move{}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			m := Move{Topic: t.Topic, Partition: p.Partition, Before: except(p.Replicas, p.AddingReplicas...), Replicas: except(p.Replicas, p.RemovingReplicas...)}
+			m := Move{
+				Topic: t.Topic, Partition: p.Partition, Before: except(p.Replicas, p.AddingReplicas...),
+				Replicas: except(p.Replicas, p.RemovingReplicas...),
+			}
 			moving[m.id()] = m
 		}
 	}
@@ -190,12 +197,14 @@ func sameBrokers(a, b []int32) bool { return len(a) == len(b) && len(except(a, b
 func (l *Layout) check(plan Plan) error {
 	for _, m := range plan.Partitions {
 		if l.state(m) == moveSuperseded {
-			return fmt.Errorf("%s is on brokers %s, and the plan moves it from %s: it was reassigned since; make a new plan",
+			return fmt.Errorf(
+				"%s is on brokers %s, and the plan moves it from %s: it was reassigned since; make a new plan",
 				m, display.IDs(l.partitions[m.id()].replicas), display.IDs(m.Before))
 		}
 	}
 	if len(plan.Partitions) > 0 && len(l.only(plan, moveDeleted).Partitions) == len(plan.Partitions) {
-		return errors.New("none of the plan's partitions exists: is --bootstrap-server the cluster that it was made for?")
+		return errors.New(
+			"none of the plan's partitions exists: is --bootstrap-server the cluster that it was made for?")
 	}
 	return nil
 }
@@ -212,7 +221,9 @@ func (l *Layout) underWay(plan Plan) Plan {
 
 // only returns the plan restricted to moves in the given states.
 func (l *Layout) only(plan Plan, states ...MoveState) Plan {
-	plan.Partitions = slices.DeleteFunc(slices.Clone(plan.Partitions), func(m Move) bool { return !slices.Contains(states, l.state(m)) })
+	plan.Partitions = slices.DeleteFunc(slices.Clone(plan.Partitions), func(m Move) bool {
+		return !slices.Contains(states, l.state(m))
+	})
 	return plan
 }
 
@@ -227,7 +238,10 @@ func (l *Layout) PlaceTopics(topics []string, goal PlacementGoal) ([]Move, error
 	holders := l.shares(Plan{})
 	for _, id := range goal.Drain {
 		if _, running := l.brokers[id]; !running && holders[id] == nil {
-			return nil, fmt.Errorf("broker %d is not running and has no replicas to drain; `stele cluster describe` lists the brokers", id)
+			return nil,
+				fmt.Errorf(
+					"broker %d is not running and has no replicas to drain; `stele cluster describe` lists the brokers",
+					id)
 		}
 	}
 	return l.place(goal)
@@ -238,7 +252,8 @@ func (l *Layout) Locate(moves []Move) ([]Move, error) {
 	for i, m := range moves {
 		p, ok := l.partitions[m.id()]
 		if !ok {
-			return nil, fmt.Errorf("there is no partition %s; `stele topic describe %s` shows those that exist", m, m.Topic)
+			return nil, fmt.Errorf("there is no partition %s; `stele topic describe %s` shows those that exist", m,
+				m.Topic)
 		}
 		moves[i].Before = p.replicas
 	}

@@ -74,7 +74,8 @@ func (p *placer) inRack(broker int32, replicas []int32) (n int) {
 // preference returns a comparator that ranks brokers by rack diversity, then replica count, then bytes.
 func (p *placer) preference(replicas []int32) func(a, b int32) int {
 	return func(a, b int32) int {
-		return cmp.Or(cmp.Compare(p.inRack(a, replicas), p.inRack(b, replicas)), cmp.Compare(p.count[a], p.count[b]), cmp.Compare(p.bytes[a], p.bytes[b]))
+		return cmp.Or(cmp.Compare(p.inRack(a, replicas), p.inRack(b, replicas)), cmp.Compare(p.count[a], p.count[b]),
+			cmp.Compare(p.bytes[a], p.bytes[b]))
 	}
 }
 
@@ -96,7 +97,8 @@ func (p *placer) fit(m *Move, goal PlacementGoal) error {
 	for len(m.Replicas) < factor {
 		free := except(p.eligible, m.Replicas...)
 		if len(free) == 0 {
-			return fmt.Errorf("%s needs %s, and only %s can hold one: add a broker, or give a lower --replication-factor",
+			return fmt.Errorf(
+				"%s needs %s, and only %s can hold one: add a broker, or give a lower --replication-factor",
 				m, display.Plural(factor, "replica"), display.Plural(len(m.Replicas), "broker"))
 		}
 		id := slices.MinFunc(free, p.preference(m.Replicas))

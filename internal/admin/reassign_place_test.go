@@ -22,7 +22,9 @@ func layoutOf(racks []string, partitions ...[]int32) *Layout {
 		l.brokers[int32(i+1)] = brokerLayout{rack: rack, free: -1}
 	}
 	for i, replicas := range partitions {
-		l.partitions[kafka.TopicPartition{Topic: "t", Partition: int32(i)}] = partitionLayout{replicas[0], replicas, replicas, map[int32]int64{replicas[0]: 1e6}}
+		l.partitions[kafka.TopicPartition{Topic: "t", Partition: int32(i)}] = partitionLayout{
+			replicas[0], replicas, replicas, map[int32]int64{replicas[0]: 1e6},
+		}
 	}
 	return l
 }
@@ -34,8 +36,12 @@ func TestPlacementMeetsItsGoal(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(4, 8).Draw(t, "brokers")
 		broker := rapid.Int32Range(1, int32(n))
-		l := layoutOf(make([]string, n), rapid.SliceOfN(rapid.SliceOfNDistinct(broker, 1, 3, rapid.ID), 1, 40).Draw(t, "partitions")...)
-		goal := PlacementGoal{rapid.SliceOfN(broker, 0, 1).Draw(t, "drain"), rapid.IntRange(0, 3).Draw(t, "factor"), rapid.Bool().Draw(t, "balance")}
+		l := layoutOf(make([]string, n),
+			rapid.SliceOfN(rapid.SliceOfNDistinct(broker, 1, 3, rapid.ID), 1, 40).Draw(t, "partitions")...)
+		goal := PlacementGoal{
+			rapid.SliceOfN(broker, 0, 1).Draw(t, "drain"), rapid.IntRange(0, 3).Draw(t, "factor"),
+			rapid.Bool().Draw(t, "balance"),
+		}
 		moves, err := l.place(goal)
 		if again, _ := l.place(goal); err != nil || !reflect.DeepEqual(moves, again) {
 			t.Fatalf("%v, or another plan the second time", err)
@@ -68,7 +74,9 @@ func TestPlacementChoices(t *testing.T) {
 	t.Parallel()
 	plain := make([]string, 3)
 	lagging, cordoned := layoutOf(plain, []int32{1, 2, 3}), layoutOf(plain, []int32{1})
-	lagging.partitions[kafka.TopicPartition{Topic: "t", Partition: 0}] = partitionLayout{leader: 2, replicas: []int32{1, 2, 3}, isr: []int32{2, 3}}
+	lagging.partitions[kafka.TopicPartition{Topic: "t", Partition: 0}] = partitionLayout{
+		leader: 2, replicas: []int32{1, 2, 3}, isr: []int32{2, 3},
+	}
 	cordoned.brokers[2] = brokerLayout{closed: true}
 	for _, c := range []struct {
 		name string
@@ -76,9 +84,18 @@ func TestPlacementChoices(t *testing.T) {
 		goal PlacementGoal
 		want string
 	}{
-		{"another rack before an emptier broker", layoutOf([]string{"a", "a", "b", "b"}, []int32{1, 3}, []int32{4}), PlacementGoal{Drain: []int32{3}}, "[[1 4] [4]]"},
-		{"balance crowds no rack", layoutOf([]string{"a", "b", "b"}, []int32{1, 2}, []int32{2, 1}), PlacementGoal{Balance: true}, "[[1 3] [2 1]]"},
-		{"leaders are balanced without a copy", layoutOf(plain[:2], []int32{1, 2}, []int32{1, 2}), PlacementGoal{Balance: true}, "[[2 1] [1 2]]"},
+		{
+			"another rack before an emptier broker", layoutOf([]string{"a", "a", "b", "b"}, []int32{1, 3}, []int32{4}),
+			PlacementGoal{Drain: []int32{3}}, "[[1 4] [4]]",
+		},
+		{
+			"balance crowds no rack", layoutOf([]string{"a", "b", "b"}, []int32{1, 2}, []int32{2, 1}),
+			PlacementGoal{Balance: true}, "[[1 3] [2 1]]",
+		},
+		{
+			"leaders are balanced without a copy", layoutOf(plain[:2], []int32{1, 2}, []int32{1, 2}),
+			PlacementGoal{Balance: true}, "[[2 1] [1 2]]",
+		},
 		{"the replica out of sync goes", lagging, PlacementGoal{Factor: 2}, "[[2 3]]"},
 		{"a cordoned broker gets nothing", cordoned, PlacementGoal{Factor: 2}, "[[1 3]]"},
 	} {
@@ -100,14 +117,20 @@ func TestPlanEstimateAndWarnings(t *testing.T) {
 	l.brokers[2] = brokerLayout{free: 500_000}
 	v := l.Status(NewPlan([]Move{{Topic: "t", Before: []int32{1}, Replicas: []int32{2, 3}}}, 100_000))
 	warnings := strings.Join(v.Warnings, "\n")
-	if v.ToCopy != 2e6 || v.Seconds != 20 || !strings.Contains(warnings, "2 is to receive 1.0 MB and has 500.0 kB") || !strings.Contains(warnings, "3 is not running") {
+	if v.ToCopy != 2e6 || v.Seconds != 20 || !strings.Contains(warnings, "2 is to receive 1.0 MB and has 500.0 kB") ||
+		!strings.Contains(warnings, "3 is not running") {
 		t.Errorf("%+v", v)
 	}
 }
 
 func TestThrottleKeepsOtherPartitions(t *testing.T) {
 	t.Parallel()
-	plan := Plan{Partitions: []Move{{Topic: "t", Partition: 1, Before: []int32{1}, Replicas: []int32{2}}, {Topic: "other", Replicas: []int32{3}}}}
+	plan := Plan{
+		Partitions: []Move{
+			{Topic: "t", Partition: 1, Before: []int32{1}, Replicas: []int32{2}},
+			{Topic: "other", Replicas: []int32{3}},
+		},
+	}
 	for list, want := range map[string]string{"": "1:2", "*": "*", "0:1, 1:7,11:1": "0:1,11:1,1:2"} {
 		if got := throttledReplicas(list, "t", plan, plan, Move.Added); got != want {
 			t.Errorf("%q becomes %q, want %q", list, got, want)
@@ -117,7 +140,10 @@ func TestThrottleKeepsOtherPartitions(t *testing.T) {
 
 func TestRateParsing(t *testing.T) {
 	t.Parallel()
-	for text, want := range map[string]Rate{"50MB": 50e6, "1.5GiB/s": 3 << 29, "1000": 1000, "2k": 2000, "off": 0, "0": -1, "-1MB": -1, "50Mb": -1, "NaN": -1, "MB": -1} {
+	for text, want := range map[string]Rate{
+		"50MB": 50e6, "1.5GiB/s": 3 << 29, "1000": 1000, "2k": 2000, "off": 0, "0": -1, "-1MB": -1, "50Mb": -1,
+		"NaN": -1, "MB": -1,
+	} {
 		got := Rate(-1)
 		if err := got.Set(text); got != want || (err != nil) != (want < 0) {
 			t.Errorf("%s: %d, %v; want %d", text, got, err, want)
@@ -145,7 +171,8 @@ func FuzzReassignPlan(f *testing.F) {
 func TestIrreversiblePlanIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, before := range []string{"[1,1]", "[-4]"} {
-		if _, err := ParsePlan([]byte(`{"partitions":[{"topic":"t","replicas":[1],"before":` + before + `}]}`)); err == nil {
+		if _, err := ParsePlan([]byte(`{"partitions":[{"topic":"t","replicas":[1],"before":` + before +
+			`}]}`)); err == nil {
 			t.Errorf("before %s is accepted", before)
 		}
 	}

@@ -49,7 +49,9 @@ func compareMoves(a, b Move) int {
 
 // NewPlan returns a plan with the moves sorted and no-ops removed.
 func NewPlan(moves []Move, throttle Rate) Plan {
-	moves = slices.DeleteFunc(append([]Move{}, moves...), func(m Move) bool { return slices.Equal(m.Before, m.Replicas) })
+	moves = slices.DeleteFunc(append([]Move{}, moves...), func(m Move) bool {
+		return slices.Equal(m.Before, m.Replicas)
+	})
 	slices.SortFunc(moves, compareMoves)
 	return Plan{Version: 1, Throttle: throttle, Partitions: moves}
 }
@@ -79,7 +81,8 @@ func ParsePlan(text []byte) (Plan, error) {
 		return plan, err
 	}
 	if plan.Version != 1 || plan.Partitions == nil || plan.Throttle < 0 {
-		return plan, errors.New(`write {"version":1,"partitions":[{"topic":"orders","partition":0,"replicas":[1,2,3]}]}`)
+		return plan,
+			errors.New(`write {"version":1,"partitions":[{"topic":"orders","partition":0,"replicas":[1,2,3]}]}`)
 	}
 	seen := map[kafka.TopicPartition]bool{}
 	for i, m := range plan.Partitions {
@@ -184,7 +187,9 @@ func (l *Layout) shares(plan Plan) brokerEffects {
 
 // Status evaluates a plan against the layout.
 func (l *Layout) Status(plan Plan) PlanStatus {
-	v := PlanStatus{Partitions: []MoveStatus{}, Brokers: []*BrokerEffect{}, Warnings: []string{}, Throttle: plan.Throttle}
+	v := PlanStatus{
+		Partitions: []MoveStatus{}, Brokers: []*BrokerEffect{}, Warnings: []string{}, Throttle: plan.Throttle,
+	}
 	effects, gains := l.shares(plan), map[int32]bool{}
 	for _, m := range plan.Partitions {
 		move := MoveStatus{Move: m, State: l.state(m), Size: l.Size(m)}
@@ -192,7 +197,8 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 		case move.State == moveDone || move.State == moveDeleted:
 			v.Done++
 		case move.Size < 0:
-			v.Warnings = append(v.Warnings, fmt.Sprintf("%s has no leader that responds: its size is unknown, and it cannot be replicated", m))
+			v.Warnings = append(v.Warnings,
+				fmt.Sprintf("%s has no leader that responds: its size is unknown, and it cannot be replicated", m))
 		default:
 			for _, id := range m.Added() {
 				gains[id] = true
@@ -204,7 +210,8 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 		v.Partitions, v.ToCopy = append(v.Partitions, move), v.ToCopy+move.ToCopy
 	}
 	for _, id := range l.paused {
-		v.Warnings = append(v.Warnings, "copying to broker "+id+" is paused: `stele partition reassign execute` resumes it")
+		v.Warnings = append(v.Warnings,
+			"copying to broker "+id+" is paused: `stele partition reassign execute` resumes it")
 	}
 	rate := int64(cmp.Or(plan.Throttle, assumedRate))
 	for _, id := range slices.Sorted(maps.Keys(effects)) {
@@ -212,9 +219,12 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 		v.Brokers, v.Seconds = append(v.Brokers, b), max(v.Seconds, (max(b.Receives, b.Sends)+rate-1)/rate)
 		switch broker, running := l.brokers[id]; {
 		case gains[id] && !running:
-			v.Warnings = append(v.Warnings, fmt.Sprintf("broker %d is not running: moves to it do not finish until it is", id))
+			v.Warnings = append(v.Warnings,
+				fmt.Sprintf("broker %d is not running: moves to it do not finish until it is", id))
 		case gains[id] && broker.free >= 0 && b.Receives > broker.free:
-			v.Warnings = append(v.Warnings, fmt.Sprintf("broker %d is to receive %s and has %s free", id, display.Bytes(b.Receives), display.Bytes(broker.free)))
+			v.Warnings = append(v.Warnings,
+				fmt.Sprintf("broker %d is to receive %s and has %s free", id, display.Bytes(b.Receives),
+					display.Bytes(broker.free)))
 		}
 	}
 	return v
@@ -222,7 +232,8 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 
 // summary returns the progress as one line.
 func (v PlanStatus) summary() string {
-	return fmt.Sprintf("%d of %s done, %s to copy", v.Done, display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy))
+	return fmt.Sprintf("%d of %s done, %s to copy", v.Done, display.Plural(len(v.Partitions), "partition"),
+		display.Bytes(v.ToCopy))
 }
 
 // Estimate describes the expected duration and the rate that it assumes.

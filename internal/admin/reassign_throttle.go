@@ -92,7 +92,8 @@ func (r *Reassigner) throttle(ctx context.Context, l *Layout, plan Plan) error {
 		return r.unthrottle(ctx, l, plan)
 	}
 	rate := strconv.FormatInt(int64(plan.Throttle), 10)
-	if err := r.setRates(ctx, l, plan, Move.brokers, settingTo(leaderRateSetting, rate), settingTo(followerRateSetting, rate)); err != nil {
+	if err := r.setRates(ctx, l, plan, Move.brokers, settingTo(leaderRateSetting, rate),
+		settingTo(followerRateSetting, rate)); err != nil {
 		return err
 	}
 	return r.markReplicas(ctx, plan, l.only(plan, moveNotStarted, moveCopying))
@@ -122,7 +123,8 @@ func (r *Reassigner) unthrottle(ctx context.Context, l *Layout, plan Plan) error
 		busy = append(busy, except(m.brokers(), busy...)...)
 	}
 	if len(busy) > 0 {
-		r.progress("note: brokers used by other moves keep their throttle or pause; change it with `stele partition throttle`")
+		r.progress(
+			"note: brokers used by other moves keep their throttle or pause; change it with `stele partition throttle`")
 	}
 	idle := func(m Move) []int32 { return except(m.brokers(), busy...) }
 	return r.setRates(ctx, l, plan, idle, settingTo(leaderRateSetting, ""), settingTo(followerRateSetting, ""))
@@ -130,7 +132,9 @@ func (r *Reassigner) unthrottle(ctx context.Context, l *Layout, plan Plan) error
 
 // setRates applies changes to the running brokers that the function of selects. Moves involving a stopped broker are
 // still throttled at their other end.
-func (r *Reassigner) setRates(ctx context.Context, l *Layout, plan Plan, of func(Move) []int32, changes ...kadm.AlterConfig) error {
+func (r *Reassigner) setRates(
+	ctx context.Context, l *Layout, plan Plan, of func(Move) []int32, changes ...kadm.AlterConfig,
+) error {
 	var brokers []int32
 	for id := range l.brokers {
 		if slices.ContainsFunc(plan.Partitions, func(m Move) bool { return slices.Contains(of(m), id) }) {
@@ -161,7 +165,8 @@ func (r *Reassigner) markReplicas(ctx context.Context, plan, throttled Plan) err
 		for name, side := range map[string]func(Move) []int32{
 			leaderReplicasSetting: func(m Move) []int32 { return m.Before }, followerReplicasSetting: Move.Added,
 		} {
-			changes = append(changes, settingTo(name, throttledReplicas(settingOf(topic, name), topic.Name, plan, throttled, side)))
+			changes = append(changes, settingTo(name,
+				throttledReplicas(settingOf(topic, name), topic.Name, plan, throttled, side)))
 		}
 		if err := throttleChanged(r.adm.AlterTopicConfigs(ctx, changes, topic.Name)); err != nil {
 			return err
@@ -202,7 +207,8 @@ func (r *Reassigner) ChangeRate(ctx context.Context, l *Layout, rate Rate, confi
 	plan := l.InProgress()
 	plan.Throttle = rate
 	if len(plan.Partitions) == 0 && rate != 0 {
-		return nil, errors.New("no reassignment is in progress; `stele partition reassign plan --throttle RATE` throttles a new one from its start")
+		return nil,
+			errors.New("no reassignment is in progress; `stele partition reassign plan --throttle RATE` throttles a new one from its start")
 	}
 	if !confirm {
 		return new(l.Status(plan)), nil
@@ -212,7 +218,8 @@ func (r *Reassigner) ChangeRate(ctx context.Context, l *Layout, rate Rate, confi
 	}
 	if rate == 0 { // also remove rates left by earlier plans
 		none := []kadm.AlterConfig{settingTo(leaderRateSetting, ""), settingTo(followerRateSetting, "")}
-		if err := throttleChanged(r.adm.AlterBrokerConfigs(ctx, none, slices.Collect(maps.Keys(l.brokers))...)); err != nil {
+		if err := throttleChanged(r.adm.AlterBrokerConfigs(ctx, none,
+			slices.Collect(maps.Keys(l.brokers))...)); err != nil {
 			return nil, err
 		}
 	}

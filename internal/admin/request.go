@@ -19,13 +19,16 @@ import (
 const electionTimeout = 5 * time.Second
 
 // ListOffsets calls list, and retries for up to five seconds while a partition reports a leader change (KIP-207).
-func ListOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string) (kadm.ListedOffsets, error) {
+func ListOffsets(
+	ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string,
+) (kadm.ListedOffsets, error) {
 	deadline := time.Now().Add(electionTimeout)
 	for {
 		listed, err := list(ctx, topics...)
 		settling := false
 		listed.Each(func(o kadm.ListedOffset) {
-			settling = settling || errors.Is(o.Err, kerr.OffsetNotAvailable) || errors.Is(o.Err, kerr.NotLeaderForPartition)
+			settling = settling || errors.Is(o.Err, kerr.OffsetNotAvailable) ||
+				errors.Is(o.Err, kerr.NotLeaderForPartition)
 		})
 		if !settling || time.Now().After(deadline) {
 			return listed, err
@@ -67,7 +70,8 @@ func describeTimeout(err error) error {
 
 // offsetsMissing returns the error for a result that lacks some offsets of a topic.
 func offsetsMissing(topic string) error {
-	return fmt.Errorf("some offsets of %s are unknown: a partition has no leader, or its leader does not respond", topic)
+	return fmt.Errorf("some offsets of %s are unknown: a partition has no leader, or its leader does not respond",
+		topic)
 }
 
 // checkNoneFenced returns an error that names the fenced brokers. A request to all brokers skips them without an error.
@@ -99,7 +103,8 @@ func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 		}
 		if shard.Err != nil {
 			err = WrapError(what, shard.Err)
-			missing = errors.Join(missing, WrapError(fmt.Sprintf("%s of broker %d", what, shard.Meta.NodeID), shard.Err))
+			missing = errors.Join(missing,
+				WrapError(fmt.Sprintf("%s of broker %d", what, shard.Meta.NodeID), shard.Err))
 			continue
 		}
 		responses, responded = append(responses, shard), append(responded, shard.Meta.NodeID)

@@ -104,7 +104,8 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, 
 	for _, p := range detail.Partitions.Sorted() {
 		partition := Partition{
 			Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
-			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1, HighWatermark: -1,
+			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1,
+			HighWatermark: -1,
 		}
 		_, responded := ends.Lookup(topic, p.Partition)
 		switch minISR, _ := strconv.Atoi(effective["min.insync.replicas"]); {
@@ -126,7 +127,8 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, 
 		}
 		view.Partitions = append(view.Partitions, partition)
 	}
-	view.Durability = durability(detail.Partitions.NumReplicas(), effective["min.insync.replicas"], effective["flush.messages"])
+	view.Durability = durability(detail.Partitions.NumReplicas(), effective["min.insync.replicas"],
+		effective["flush.messages"])
 	return view, nil
 }
 
@@ -156,11 +158,14 @@ func durability(replicas int, minISR, flushMessages string) string {
 	}
 	if replicas <= 1 {
 		if flushMessages == "1" {
-			return "acknowledged = " + place + " of the one replica: survives kill -9 and power loss, not the loss of its disk"
+			return "acknowledged = " + place +
+				" of the one replica: survives kill -9 and power loss, not the loss of its disk"
 		}
-		return "acknowledged = " + place + " of the one replica: survives kill -9, not power loss (flush.messages=1 would) and not the loss of its disk"
+		return "acknowledged = " +
+			place + " of the one replica: survives kill -9, not power loss (flush.messages=1 would) and not the loss of its disk"
 	}
-	return fmt.Sprintf("acknowledged with acks=all = %s of every in-sync replica, at least %s of %d", place, minISR, replicas)
+	return fmt.Sprintf("acknowledged with acks=all = %s of every in-sync replica, at least %s of %d", place, minISR,
+		replicas)
 }
 
 // AwaitDeletion waits up to three seconds until a broker no longer lists the topics, so that they can be recreated

@@ -38,13 +38,17 @@ type ListedTransaction struct {
 }
 
 // List returns the transactional ids of all coordinators. missing is why some may be absent.
-func (a Transactions) List(ctx context.Context, req *kmsg.ListTransactionsRequest) (rows []ListedTransaction, missing, err error) {
+func (a Transactions) List(
+	ctx context.Context, req *kmsg.ListTransactionsRequest,
+) (rows []ListedTransaction, missing, err error) {
 	shards, missing, err := requestCoordinators(ctx, a.client, "list transactions", kafka.TransactionTopic, req,
 		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListTransactionsResponse).ErrorCode })
 	rows = []ListedTransaction{}
 	for _, shard := range shards {
 		for _, s := range shard.Resp.(*kmsg.ListTransactionsResponse).TransactionStates {
-			rows = append(rows, ListedTransaction{s.TransactionalID, s.TransactionState, s.ProducerID, shard.Meta.NodeID})
+			rows = append(rows, ListedTransaction{
+				s.TransactionalID, s.TransactionState, s.ProducerID, shard.Meta.NodeID,
+			})
 		}
 	}
 	slices.SortFunc(rows, func(a, b ListedTransaction) int { return strings.Compare(a.ID, b.ID) })
@@ -90,7 +94,8 @@ func (a Transactions) Describe(ctx context.Context, id string) (Transaction, err
 			if err := kerr.ErrorForCode(s.ErrorCode); err != nil {
 				return Transaction{}, WrapError(what, err)
 			}
-			v := Transaction{ID: id, State: s.State, ProducerID: s.ProducerID, ProducerEpoch: s.ProducerEpoch, TimeoutMs: s.TimeoutMillis, Start: s.StartTimestamp, AgeMs: -1,
+			v := Transaction{ID: id, State: s.State, ProducerID: s.ProducerID, ProducerEpoch: s.ProducerEpoch,
+				TimeoutMs: s.TimeoutMillis, Start: s.StartTimestamp, AgeMs: -1,
 				Coordinator: shard.Meta.NodeID, Partitions: map[string][]int32{}}
 			v.ClientID, v.ClientHost = wire.TransactionClient(&s)
 			for _, t := range s.Topics {
@@ -154,7 +159,8 @@ func (a Transactions) ListOpen(ctx context.Context, topics []string, atLeast tim
 		}
 		for _, d := range p.ActiveProducers.Sorted() {
 			if d.CurrentTxnStartOffset >= 0 {
-				rows = append(rows, OpenTransaction{Topic: p.Topic, Partition: p.Partition, StartOffset: d.CurrentTxnStartOffset, ProducerID: d.ProducerID, ProducerEpoch: d.ProducerEpoch,
+				rows = append(rows, OpenTransaction{Topic: p.Topic, Partition: p.Partition,
+					StartOffset: d.CurrentTxnStartOffset, ProducerID: d.ProducerID, ProducerEpoch: d.ProducerEpoch,
 					CoordinatorEpoch: d.CoordinatorEpoch, AgeMs: max(time.Now().UnixMilli()-d.LastTimestamp, 0)})
 			}
 		}
@@ -219,19 +225,27 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 	if err != nil && !(force && errors.Is(err, errOwnerUnknown)) {
 		return err
 	}
-	at := slices.IndexFunc(rows, func(r OpenTransaction) bool { return r.Partition == tp.Partition && r.ProducerID == producer })
+	at := slices.IndexFunc(rows, func(r OpenTransaction) bool {
+		return r.Partition == tp.Partition && r.ProducerID == producer
+	})
 	if at < 0 {
-		return fmt.Errorf("%s: it has no open transaction there; `stele txn find-hanging --all` lists the open ones", what)
+		return fmt.Errorf("%s: it has no open transaction there; `stele txn find-hanging --all` lists the open ones",
+			what)
 	}
 	row := rows[at]
 	switch {
 	case force:
 	case !row.Hanging:
-		return fmt.Errorf("%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force", what, row.ID, row.State, display.Text(row.ClientID), display.Text(row.ClientHost))
+		return fmt.Errorf(
+			"%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force",
+			what, row.ID, row.State, display.Text(row.ClientID), display.Text(row.ClientHost))
 	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // a coordinator that is moving lists nothing
-		return fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may still end by itself: wait until it is %s old, or add --force", what, display.Millis(row.AgeMs), display.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
+		return fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may still end by itself: wait until it is %s old, or add --force",
+			what, display.Millis(row.AgeMs), display.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
 	}
-	marker := kadm.TxnMarkers{ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0)}
+	marker := kadm.TxnMarkers{
+		ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0),
+	}
 	marker.Topics.Add(tp.Topic, tp.Partition)
 	written, err := a.adm.WriteTxnMarkers(ctx, marker)
 	if err != nil {

@@ -42,7 +42,8 @@ func checkMajorityWithout(voters []Voter, leaving int32) error {
 		}
 	}
 	if len(silent) > 0 && 2*len(silent) >= len(voters)-1 {
-		return fmt.Errorf("remove voter %d: the rest would have no majority (unresponsive: %s): start or remove those first, or pass --force", leaving, display.IDs(silent))
+		return fmt.Errorf("remove voter %d: the rest would have no majority (unresponsive: %s): start or remove those first, or pass --force",
+			leaving, display.IDs(silent))
 	}
 	return nil
 }
@@ -85,7 +86,10 @@ func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, cluste
 				if r.ReplicaID == p.LeaderID {
 					role = "leader"
 				}
-				voters = append(voters, Voter{r.ReplicaID, kafka.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset, r.LastFetchTimestamp})
+				voters = append(voters, Voter{
+					r.ReplicaID, kafka.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset,
+					r.LastFetchTimestamp,
+				})
 			}
 		}
 	}
@@ -105,7 +109,8 @@ func identifyController(ctx context.Context, addr, clusterID string) (metadata.V
 	}
 	response := resp.(*wire.QuorumPeerResponse)
 	if response.ClusterID != clusterID {
-		return metadata.VotersEntry{}, fmt.Errorf("it belongs to cluster %s, expected %s", response.ClusterID, clusterID)
+		return metadata.VotersEntry{}, fmt.Errorf("it belongs to cluster %s, expected %s", response.ClusterID,
+			clusterID)
 	}
 	rec, err := metadata.DecodeControl(metadata.ControlVoters, response.Self)
 	if err != nil {
@@ -136,7 +141,9 @@ func isUnfenced(ctx context.Context, client *kgo.Client, id int32) (bool, error)
 
 // AddVoter adds the running controller whose controller listener is at host and port to the quorum (KIP-853), and
 // returns its identity.
-func AddVoter(ctx context.Context, client *kgo.Client, host string, port uint16) (voter metadata.VotersEntry, err error) {
+func AddVoter(
+	ctx context.Context, client *kgo.Client, host string, port uint16,
+) (voter metadata.VotersEntry, err error) {
 	addr := net.JoinHostPort(host, strconv.Itoa(int(port)))
 	_, clusterID, err := ListVoters(ctx, client)
 	if err != nil {
@@ -157,7 +164,8 @@ func AddVoter(ctx context.Context, client *kgo.Client, host string, port uint16)
 		err, text = kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage)
 	}
 	if err != nil {
-		return voter, WrapError(fmt.Sprintf("add node %d, directory %s, as a voter", voter.VoterID, voter.VoterDirectoryID), err, text)
+		return voter, WrapError(fmt.Sprintf("add node %d, directory %s, as a voter", voter.VoterID,
+			voter.VoterDirectoryID), err, text)
 	}
 	return voter, nil
 }

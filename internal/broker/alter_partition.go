@@ -34,7 +34,9 @@ func newISRChanges(id int32) *isrChanges {
 
 // AlterPartition queues an ISR change and later calls done with the result. It implements
 // replica.Options.AlterPartition.
-func (b *Broker) AlterPartition(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+func (b *Broker) AlterPartition(
+	topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR),
+) {
 	b.inSync.add(kafka.TopicIDPartition{TopicID: topic, Partition: change.Partition}, isrChange{change, done})
 }
 
@@ -102,7 +104,8 @@ func (c *isrChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]
 					if one, ok := batch[key]; ok {
 						delete(batch, key)
 						one.done(core.AlterOutcomeOf(p.ErrorCode), core.LeaderAndISR{
-							Leader: p.LeaderID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch, ISR: p.ISR, Recovering: p.LeaderRecoveryState == 1,
+							Leader: p.LeaderID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch,
+							ISR: p.ISR, Recovering: p.LeaderRecoveryState == 1,
 						})
 					}
 				}
@@ -120,7 +123,8 @@ func (c *isrChanges) request(batch map[kafka.TopicIDPartition]isrChange) *kmsg.A
 	topics := map[kafka.UUID][]kmsg.AlterPartitionRequestTopicPartition{}
 	for key, one := range batch {
 		p := kmsg.NewAlterPartitionRequestTopicPartition()
-		p.Partition, p.LeaderEpoch, p.PartitionEpoch = one.change.Partition, one.change.LeaderEpoch, one.change.PartitionEpoch
+		p.Partition, p.LeaderEpoch, p.PartitionEpoch =
+			one.change.Partition, one.change.LeaderEpoch, one.change.PartitionEpoch
 		for _, m := range one.change.NewISR {
 			member := kmsg.NewAlterPartitionRequestTopicPartitionNewEpochISR()
 			member.BrokerID, member.BrokerEpoch = m.ID, m.BrokerEpoch

@@ -31,14 +31,15 @@ func TestISRChangesAreSplitIntoRequests(t *testing.T) {
 	}
 	lastResponse := 0
 	for i := range int32(all) {
-		c.add(kafka.TopicIDPartition{TopicID: kafka.UUID{1}, Partition: i}, isrChange{core.AlterPartition{Partition: i}, func(outcome core.AlterOutcome, _ core.LeaderAndISR) {
-			if lastResponse++; outcome != core.AlterRetriable {
-				t.Errorf("outcome %v", outcome)
-			}
-			if lastResponse == all {
-				cancel()
-			}
-		}})
+		c.add(kafka.TopicIDPartition{TopicID: kafka.UUID{1}, Partition: i}, isrChange{core.AlterPartition{Partition: i},
+			func(outcome core.AlterOutcome, _ core.LeaderAndISR) {
+				if lastResponse++; outcome != core.AlterRetriable {
+					t.Errorf("outcome %v", outcome)
+				}
+				if lastResponse == all {
+					cancel()
+				}
+			}})
 	}
 	c.run(ctx)
 	if lastResponse != all || requested != all || largest > maxISRChanges {

@@ -33,7 +33,9 @@ type assignments struct {
 }
 
 func newAssignments(id int32, logger *slog.Logger) *assignments {
-	return &assignments{id: id, logger: logger, pending: map[kafka.TopicIDPartition]kafka.UUID{}, wake: make(chan struct{}, 1)}
+	return &assignments{
+		id: id, logger: logger, pending: map[kafka.TopicIDPartition]kafka.UUID{}, wake: make(chan struct{}, 1),
+	}
 }
 
 // add queues an assignment without blocking.
@@ -116,7 +118,8 @@ func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition
 				switch err := kerr.ErrorForCode(p.ErrorCode); err {
 				case nil:
 				case kerr.UnknownTopicID, kerr.UnknownTopicOrPartition, kerr.NotLeaderForPartition:
-					a.logger.Info("dropping directory assignment: replica is no longer on this broker", "topicId", key.TopicID, "partition", key.Partition, "cause", err)
+					a.logger.Info("dropping directory assignment: replica is no longer on this broker",
+						"topicId", key.TopicID, "partition", key.Partition, "cause", err)
 				default:
 					all = false
 					continue

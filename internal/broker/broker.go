@@ -160,7 +160,8 @@ func (b *Broker) Ready(ctx context.Context) error {
 		} else if b.observer.otherCluster.Load() {
 			reason = "the controllers have another cluster.id than " + b.opts.ClusterID
 		}
-		return fmt.Errorf("broker %d could not register within %s: %s: check controller.quorum.voters and that a controller runs there", b.opts.NodeID, b.opts.RegistrationTimeout, reason)
+		return fmt.Errorf("broker %d could not register within %s: %s: check controller.quorum.voters and that a controller runs there",
+			b.opts.NodeID, b.opts.RegistrationTimeout, reason)
 	}
 	b.life.setState(StateRecovery)
 	select {

@@ -75,9 +75,11 @@ func startBrokerWithHealth(t *testing.T, f *fakeController, onHealthChange func(
 	b := New(Options{
 		NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 		Controllers:       []Controller{{ID: -1, Addr: f.listener.Addr().String()}},
-		HeartbeatInterval: 100 * time.Millisecond, RegistrationTimeout: 10 * time.Second, QuorumRequestTimeout: 2 * time.Second,
-		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnHealthChange: onHealthChange,
-		Logger: slog.New(slog.DiscardHandler),
+		HeartbeatInterval: 100 * time.Millisecond, RegistrationTimeout: 10 * time.Second,
+		QuorumRequestTimeout: 2 * time.Second,
+		ShutdownTimeout:      5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take,
+		OnHealthChange: onHealthChange,
+		Logger:         slog.New(slog.DiscardHandler),
 	})
 	b.Start()
 	t.Cleanup(b.Stop)
@@ -85,7 +87,9 @@ func startBrokerWithHealth(t *testing.T, f *fakeController, onHealthChange func(
 }
 
 func version() metadata.Record {
-	return &metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: int16(metadata.LevelLatest)}
+	return &metadata.FeatureLevelRecord{
+		Name: metadata.FeatureMetadataVersion, FeatureLevel: int16(metadata.LevelLatest),
+	}
 }
 
 // unfenced is the registration of the broker that startBroker makes.
@@ -154,7 +158,8 @@ func TestNothingIsPublishedTooEarly(t *testing.T) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.images[0] != first || !p.whole[0] {
-		t.Fatalf("the first of %d images had version %d, whole %t", len(p.images), p.images[0].MetadataVersion(), p.whole[0])
+		t.Fatalf("the first of %d images had version %d, whole %t", len(p.images), p.images[0].MetadataVersion(),
+			p.whole[0])
 	}
 }
 
@@ -163,7 +168,9 @@ func TestNothingIsPublishedTooEarly(t *testing.T) {
 func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
-	f.append(true, version(), &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{2}, BrokerEpoch: 5}, topic("old", 1))
+	f.append(true, version(), &metadata.RegisterBrokerRecord{
+		BrokerID: 9, IncarnationID: kafka.UUID{2}, BrokerEpoch: 5,
+	}, topic("old", 1))
 	b, p := startBroker(t, f)
 	for began := time.Now(); b.life.applied() < 0; {
 		if time.Since(began) > 10*time.Second {
@@ -195,7 +202,8 @@ func TestFirstImageHasCaughtUp(t *testing.T) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if first := p.images[0]; !hasTopic("after")(first) || !hasTopic("snapped")(first) || !p.whole[0] {
-		t.Fatalf("the first image stands at offset %d: snapped %t, after %t", first.Offset(), hasTopic("snapped")(first), hasTopic("after")(first))
+		t.Fatalf("the first image stands at offset %d: snapped %t, after %t", first.Offset(),
+			hasTopic("snapped")(first), hasTopic("after")(first))
 	}
 }
 
@@ -266,11 +274,13 @@ func TestSnapshotReplacesTheImage(t *testing.T) {
 	p.until(t, "topic after exists", hasTopic("after"))
 
 	whole := snapshotOf(t, version())
-	builder := newImageBuilder(func(*metadata.Image) bool { return true }, func(*metadata.Image, *metadata.Delta) error { t.Error("published"); return nil })
+	builder := newImageBuilder(func(*metadata.Image) bool { return true },
+		func(*metadata.Image, *metadata.Delta) error { t.Error("published"); return nil })
 	footer := len(snapshotFooter())
 	for name, broken := range map[string][]byte{
 		"without footer": whole[:len(whole)-footer], "cut short": whole[:len(whole)-1], "empty": nil,
-		"flipped bit": append(append([]byte{}, whole[:len(whole)-footer-2]...), append([]byte{whole[len(whole)-footer-2] ^ 1}, whole[len(whole)-footer-1:]...)...),
+		"flipped bit": append(append([]byte{}, whole[:len(whole)-footer-2]...),
+			append([]byte{whole[len(whole)-footer-2] ^ 1}, whole[len(whole)-footer-1:]...)...),
 	} {
 		if err := builder.restore(broken, 5, 1); err == nil {
 			t.Errorf("a snapshot %s was adopted", name)
@@ -279,7 +289,9 @@ func TestSnapshotReplacesTheImage(t *testing.T) {
 }
 
 func snapshotFooter() record.Batch {
-	return record.NewControlBatch(1, record.ControlRecord{Type: record.SnapshotFooter, Value: metadata.AppendControl(nil, &metadata.SnapshotFooter{})})
+	return record.NewControlBatch(1, record.ControlRecord{
+		Type: record.SnapshotFooter, Value: metadata.AppendControl(nil, &metadata.SnapshotFooter{}),
+	})
 }
 
 func snapshotOf(t *testing.T, records ...metadata.Record) []byte {
@@ -294,7 +306,9 @@ func snapshotOf(t *testing.T, records ...metadata.Record) []byte {
 			t.Fatal(err)
 		}
 	}
-	header := record.NewControlBatch(1, record.ControlRecord{Type: record.SnapshotHeader, Value: metadata.AppendControl(nil, &metadata.SnapshotHeader{})})
+	header := record.NewControlBatch(1, record.ControlRecord{
+		Type: record.SnapshotHeader, Value: metadata.AppendControl(nil, &metadata.SnapshotHeader{}),
+	})
 	return join(header, b.Bytes(), snapshotFooter())
 }
 

@@ -48,7 +48,9 @@ type channel struct {
 	addr string
 }
 
-func newChannel(nodeID int32, dialer wire.Dialer, target func() (string, <-chan struct{}), logger *slog.Logger) *channel {
+func newChannel(
+	nodeID int32, dialer wire.Dialer, target func() (string, <-chan struct{}), logger *slog.Logger,
+) *channel {
 	c := &channel{nodeID: nodeID, dialer: dialer, target: target, logger: logger, dialing: make(chan struct{}, 1)}
 	c.life, c.end = context.WithCancel(context.Background())
 	return c

@@ -75,7 +75,9 @@ func TestCanceledRequestKeepsConnection(t *testing.T) {
 		}
 	})
 	never := make(chan struct{})
-	c := newChannel(1, wire.Dialer{}, func() (string, <-chan struct{}) { return l.Addr().String(), never }, slog.New(slog.DiscardHandler))
+	c := newChannel(1, wire.Dialer{}, func() (string, <-chan struct{}) {
+		return l.Addr().String(), never
+	}, slog.New(slog.DiscardHandler))
 	defer serving.Wait()
 	defer l.Close()
 	defer c.close()
@@ -117,7 +119,9 @@ func TestChannelWithHangingDial(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	never := make(chan struct{})
-	c := newChannel(1, wire.Dialer{Transport: dial}, func() (string, <-chan struct{}) { return "192.0.2.1:9093", never }, slog.New(slog.DiscardHandler))
+	c := newChannel(1, wire.Dialer{Transport: dial}, func() (string, <-chan struct{}) {
+		return "192.0.2.1:9093", never
+	}, slog.New(slog.DiscardHandler))
 	first := make(chan error, 1)
 	go func() {
 		_, err := c.Do(t.Context(), kmsg.NewPtrEnvelopeRequest())

@@ -36,9 +36,11 @@ type fakeController struct {
 	registrations     int
 	rejectAssignments int                                   // number of AssignReplicasToDirs requests to reject
 	assigned          map[kafka.TopicIDPartition]kafka.UUID // directory assignments received
-	requested         []string                              // FetchSnapshot requests: end offset, epoch, position, leader epoch
-	onChunk           func(position int64)                  // called without the lock before each FetchSnapshot response
-	conns             map[net.Conn]bool
+	// FetchSnapshot requests: end offset, epoch, position, leader epoch
+	requested []string
+	// called without the lock before each FetchSnapshot response
+	onChunk func(position int64)
+	conns   map[net.Conn]bool
 }
 
 func newFakeController(t *testing.T) *fakeController {
@@ -140,7 +142,10 @@ func (f *fakeController) response(req kmsg.Request) kmsg.Response {
 	switch req := req.(type) {
 	case *kmsg.ApiVersionsRequest:
 		resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
-		for _, key := range []kmsg.Key{kmsg.Fetch, kmsg.FetchSnapshot, kmsg.BrokerRegistration, kmsg.BrokerHeartbeat, kmsg.AllocateProducerIDs, kmsg.AssignReplicasToDirs} {
+		for _, key := range []kmsg.Key{
+			kmsg.Fetch, kmsg.FetchSnapshot, kmsg.BrokerRegistration, kmsg.BrokerHeartbeat, kmsg.AllocateProducerIDs,
+			kmsg.AssignReplicasToDirs,
+		} {
 			k := kmsg.NewApiVersionsResponseApiKey()
 			k.ApiKey, k.MaxVersion = int16(key), kmsg.RequestForKey(int16(key)).MaxVersion()
 			resp.ApiKeys = append(resp.ApiKeys, k)
@@ -248,7 +253,9 @@ func (f *fakeController) fetchSnapshot(req *kmsg.FetchSnapshotRequest) kmsg.Resp
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.requested = append(f.requested, fmt.Sprintf("%d-%d at %d in %d", requested.SnapshotID.EndOffset, requested.SnapshotID.Epoch, requested.Position, requested.CurrentLeaderEpoch))
+	f.requested = append(f.requested,
+		fmt.Sprintf("%d-%d at %d in %d", requested.SnapshotID.EndOffset, requested.SnapshotID.Epoch, requested.Position,
+			requested.CurrentLeaderEpoch))
 	resp := req.ResponseKind().(*kmsg.FetchSnapshotResponse)
 	p := kmsg.NewFetchSnapshotResponseTopicPartition()
 	p.SnapshotID.EndOffset, p.SnapshotID.Epoch = requested.SnapshotID.EndOffset, requested.SnapshotID.Epoch

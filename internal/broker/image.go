@@ -30,7 +30,9 @@ type imageBuilder struct {
 	followed atomic.Pointer[metadata.Image]
 }
 
-func newImageBuilder(registered func(*metadata.Image) bool, publish func(*metadata.Image, *metadata.Delta) error) *imageBuilder {
+func newImageBuilder(
+	registered func(*metadata.Image) bool, publish func(*metadata.Image, *metadata.Delta) error,
+) *imageBuilder {
 	b := &imageBuilder{image: metadata.EmptyImage(), registered: registered, publish: publish}
 	b.followed.Store(b.image)
 	return b
@@ -135,7 +137,8 @@ func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) er
 		}
 	}
 	if !header || !footer {
-		return fmt.Errorf("metadata snapshot %d-%d is incomplete: header %t, footer %t", endOffset, epoch, header, footer)
+		return fmt.Errorf("metadata snapshot %d-%d is incomplete: header %t, footer %t", endOffset, epoch, header,
+			footer)
 	}
 	b.open, b.image = nil, delta.Apply(endOffset-1, epoch)
 	if !b.begun {

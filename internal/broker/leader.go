@@ -100,7 +100,9 @@ func (l *leaderEndpoint) resetSession() { l.epoch, l.sent = 0, nil }
 // forgetSession is like resetSession, for when the leader no longer has the session.
 func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.sent = 0, 0, nil }
 
-func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, buf *[]byte) (kmsg.Response, error) {
+func (l *leaderEndpoint) request(
+	ctx context.Context, req kmsg.Request, wait time.Duration, buf *[]byte,
+) (kmsg.Response, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
@@ -151,10 +153,15 @@ func (l *leaderEndpoint) handleResponse(response *kmsg.FetchResponse) ([]replica
 		t := &response.Topics[i]
 		for k := range t.Partitions {
 			p := &t.Partitions[k]
-			f := replica.Followed{TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset, Records: p.RecordBatches}
+			f := replica.Followed{
+				TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset,
+				Records: p.RecordBatches,
+			}
 			f.Err = followError(p.ErrorCode)
 			if f.Diverging = p.DivergingEpoch.Epoch >= 0; f.Diverging {
-				f.DivergingEpoch = core.OffsetAndEpoch{Offset: p.DivergingEpoch.EndOffset, Epoch: p.DivergingEpoch.Epoch}
+				f.DivergingEpoch = core.OffsetAndEpoch{
+					Offset: p.DivergingEpoch.EndOffset, Epoch: p.DivergingEpoch.Epoch,
+				}
 			}
 			out = append(out, f)
 		}
@@ -165,8 +172,10 @@ func (l *leaderEndpoint) handleResponse(response *kmsg.FetchResponse) ([]replica
 // fetchRequest builds a full fetch if there is no session, and otherwise an incremental one.
 func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.ReplicaState.ID, req.ReplicaState.Epoch = l.broker.opts.NodeID, l.broker.opts.NodeID, l.broker.Epoch()
-	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(l.o.MaxWait.Milliseconds()), l.o.MinBytes, l.o.ResponseMaxBytes
+	req.ReplicaID, req.ReplicaState.ID, req.ReplicaState.Epoch =
+		l.broker.opts.NodeID, l.broker.opts.NodeID, l.broker.Epoch()
+	req.MaxWaitMillis, req.MinBytes, req.MaxBytes =
+		int32(l.o.MaxWait.Milliseconds()), l.o.MinBytes, l.o.ResponseMaxBytes
 	req.SessionID, req.SessionEpoch = l.session, l.epoch
 	l.epoch++
 	if l.epoch <= 0 {
@@ -185,7 +194,8 @@ func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.Fet
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.FetchOffset, p.LastFetchedEpoch = q.Partition, q.CurrentLeaderEpoch, q.FetchOffset, q.LastFetchedEpoch
+		p.Partition, p.CurrentLeaderEpoch, p.FetchOffset, p.LastFetchedEpoch =
+			q.Partition, q.CurrentLeaderEpoch, q.FetchOffset, q.LastFetchedEpoch
 		p.LogStartOffset, p.PartitionMaxBytes = q.LogStart, l.o.MaxBytes
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
@@ -213,7 +223,9 @@ func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.Fet
 }
 
 // Offset implements replica.Leader.
-func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+func (l *leaderEndpoint) Offset(
+	ctx context.Context, q replica.FollowQuery, timestamp int64,
+) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = l.broker.opts.NodeID
@@ -235,7 +247,9 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 }
 
 // EndOffset implements replica.Leader.
-func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
+func (l *leaderEndpoint) EndOffset(
+	ctx context.Context, q replica.FollowQuery, epoch int32,
+) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	if epoch < 0 {
 		return unknown, nil // undefined epoch; some brokers mishandle -2
@@ -253,7 +267,8 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	}
 	response := resp.(*kmsg.OffsetForLeaderEpochResponse)
 	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: OffsetForLeaderEpoch response does not have exactly one partition", core.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: OffsetForLeaderEpoch response does not have exactly one partition",
+			core.ErrLeaderFailed)
 	}
 	one := &response.Topics[0].Partitions[0]
 	return known(one.EndOffset, one.LeaderEpoch), followError(one.ErrorCode)

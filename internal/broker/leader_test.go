@@ -23,7 +23,8 @@ func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 			n += len(topic.Partitions)
 		}
 		if req.SessionID != session || req.SessionEpoch != epoch || n != partitions {
-			t.Errorf("session %d, epoch %d, %d partitions; want %d, %d, %d", req.SessionID, req.SessionEpoch, n, session, epoch, partitions)
+			t.Errorf("session %d, epoch %d, %d partitions; want %d, %d, %d", req.SessionID, req.SessionEpoch, n,
+				session, epoch, partitions)
 		}
 	}
 	ask(0, 0, 1)

@@ -46,7 +46,8 @@ func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener st
 				return
 			}
 			if err := produceEvents(ctx, leaders, partition.Leader, topic.ID, page.Events); err != nil {
-				b.opts.Logger.Debug("failed to write events; keeping them in memory", "topic", ledger.Topic, "cause", err)
+				b.opts.Logger.Debug("failed to write events; keeping them in memory", "topic", ledger.Topic,
+					"cause", err)
 				return
 			}
 			last = page.Last
@@ -82,7 +83,12 @@ func produceEvents(ctx context.Context, leaders *peers, leader int32, topic [16]
 	}
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, int32(ledgerTimeout.Milliseconds())
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, TopicID: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch.Bytes()}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{
+			Topic: ledger.Topic, TopicID: topic,
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch.Bytes()}},
+		},
+	}
 	resp, err := leaders.do(ctx, leader, req, 0)
 	if err != nil {
 		return err

@@ -82,7 +82,8 @@ type lifecycle struct {
 func newLifecycle(opts *Options) *lifecycle {
 	l := &lifecycle{
 		opts: opts, logger: opts.Logger,
-		wake: make(chan struct{}, 1), caughtUp: make(chan struct{}), unfenced: make(chan struct{}), released: make(chan struct{}),
+		wake: make(chan struct{}, 1), caughtUp: make(chan struct{}), unfenced: make(chan struct{}),
+		released: make(chan struct{}),
 	}
 	l.epoch.Store(-1)
 	l.fenced.Store(true)
@@ -153,7 +154,8 @@ func (l *lifecycle) register(ctx context.Context) bool {
 	}
 	for _, e := range l.opts.Advertised {
 		listener := kmsg.NewBrokerRegistrationRequestListener()
-		listener.Name, listener.Host, listener.Port, listener.SecurityProtocol = e.Name, e.Host, e.Port, e.SecurityProtocol
+		listener.Name, listener.Host, listener.Port, listener.SecurityProtocol =
+			e.Name, e.Host, e.Port, e.SecurityProtocol
 		req.Listeners = append(req.Listeners, listener)
 	}
 	for _, f := range l.opts.Features {
@@ -169,12 +171,15 @@ func (l *lifecycle) register(ctx context.Context) bool {
 			if response.ErrorCode == 0 {
 				l.epoch.Store(response.BrokerEpoch)
 				l.rejected.Store(nil)
-				l.logger.Info("registered with the controller", "broker", l.opts.NodeID, "brokerEpoch", response.BrokerEpoch)
+				l.logger.Info("registered with the controller", "broker", l.opts.NodeID,
+					"brokerEpoch", response.BrokerEpoch)
 				return true
 			}
 			err = kerr.ErrorForCode(response.ErrorCode)
-			if unsupportedFeatures := l.unsupportedFeatures(); errors.Is(err, kerr.UnsupportedVersion) && len(unsupportedFeatures) > 0 {
-				err = fmt.Errorf("the cluster has finalized %s: lower that there (kafka-features.sh downgrade), or run a release that serves it", strings.Join(unsupportedFeatures, ", "))
+			if unsupportedFeatures := l.unsupportedFeatures(); errors.Is(err, kerr.UnsupportedVersion) &&
+				len(unsupportedFeatures) > 0 {
+				err = fmt.Errorf("the cluster has finalized %s: lower that there (kafka-features.sh downgrade), or run a release that serves it",
+					strings.Join(unsupportedFeatures, ", "))
 			}
 		}
 		if ctx.Err() != nil {
@@ -197,7 +202,9 @@ func (l *lifecycle) register(ctx context.Context) bool {
 func (l *lifecycle) unsupportedFeatures() []string {
 	var all []string
 	for name, level := range l.image().Features().All() {
-		i := slices.IndexFunc(l.opts.Features, func(f FeatureRange) bool { return f.Name == name && f.Min <= level && level <= f.Max })
+		i := slices.IndexFunc(l.opts.Features, func(f FeatureRange) bool {
+			return f.Name == name && f.Min <= level && level <= f.Max
+		})
 		if i < 0 {
 			all = append(all, fmt.Sprintf("%s %d", name, level))
 		}
@@ -236,7 +243,8 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		reason := err.Error()
 		if old := l.rejected.Swap(&reason); old == nil || *old != reason {
-			l.logger.Error("broker heartbeat rejected", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "cause", reason)
+			l.logger.Error("broker heartbeat rejected", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,
+				"cause", reason)
 		}
 		l.setHealth("the controller rejects this broker's heartbeats: " + reason)
 		return interval, false
@@ -246,7 +254,8 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.rejected.Store(nil)
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
-		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "fenced", response.IsFenced)
+		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,
+			"fenced", response.IsFenced)
 	}
 	if response.IsCaughtUp {
 		closeOnce(l.caughtUp)

@@ -54,8 +54,13 @@ type knownLeader struct {
 	superseded chan struct{} // closed when a newer knownLeader is published
 }
 
-func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore func([]byte, int64, int32) error) *observer {
-	o := &observer{opts: opts, apply: apply, restore: restore, logger: opts.Logger, state: newObserverState(), addrs: map[int32]string{}}
+func newObserver(
+	opts *Options, apply func([]record.Batch, int64) error, restore func([]byte, int64, int32) error,
+) *observer {
+	o := &observer{
+		opts: opts, apply: apply, restore: restore, logger: opts.Logger, state: newObserverState(),
+		addrs: map[int32]string{},
+	}
 	for _, c := range opts.Controllers {
 		if c.ID >= 0 {
 			o.addrs[c.ID] = c.Addr
@@ -114,7 +119,9 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 	addr, known := o.addrs[o.state.leader.id], o.state.leader.id != noLeader
 	if !known || addr == "" {
 		if len(o.opts.Controllers) == 0 {
-			return nil, errors.New("no controller is configured: set controller.quorum.voters or controller.quorum.bootstrap.servers")
+			return nil,
+				errors.New(
+					"no controller is configured: set controller.quorum.voters or controller.quorum.bootstrap.servers")
 		}
 		if o.conn != nil && !known {
 			o.disconnect()
@@ -134,7 +141,9 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 	o.connAddr = addr
 	attempt, cancel := context.WithTimeout(ctx, o.opts.QuorumRequestTimeout)
 	defer cancel()
-	conn, err := o.opts.ControllerDialer.Dial(attempt, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID)})
+	conn, err := o.opts.ControllerDialer.Dial(attempt, addr, wire.DialOptions{
+		ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID),
+	})
 	if err != nil {
 		o.leaderLost()
 		return nil, err
@@ -322,7 +331,8 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 		if chunk.ErrorCode != 0 {
 			return o.partitionError(chunk.ErrorCode)
 		}
-		if chunk.SnapshotID.EndOffset != endOffset || chunk.SnapshotID.Epoch != epoch || chunk.Position != int64(len(snapshot)) ||
+		if chunk.SnapshotID.EndOffset != endOffset || chunk.SnapshotID.Epoch != epoch ||
+			chunk.Position != int64(len(snapshot)) ||
 			len(chunk.Bytes) == 0 || o.state.leader.epoch != started {
 			return errors.New("fetching a metadata snapshot: unexpected chunk; restarting")
 		}
@@ -334,6 +344,7 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 	if err := o.restore(snapshot, endOffset, epoch); err != nil {
 		return err
 	}
-	o.logger.Info("metadata image restored from a snapshot", "endOffset", endOffset, "epoch", epoch, "bytes", len(snapshot))
+	o.logger.Info("metadata image restored from a snapshot", "endOffset", endOffset, "epoch", epoch,
+		"bytes", len(snapshot))
 	return o.state.restart(endOffset, epoch)
 }

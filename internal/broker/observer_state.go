@@ -128,7 +128,8 @@ func (s *observerState) truncate(divergingEpoch int32, divergingEnd int64) error
 		}
 	}
 	if target < max(s.highWatermark, s.applied) {
-		return fatalf("leader's log ends at %d in epoch %d, below the high watermark %d of this observer", divergingEnd, divergingEpoch, s.highWatermark)
+		return fatalf("leader's log ends at %d in epoch %d, below the high watermark %d of this observer", divergingEnd,
+			divergingEpoch, s.highWatermark)
 	}
 	for len(s.pending) > 0 && s.pending[len(s.pending)-1].LastOffset() >= target {
 		s.pending = s.pending[:len(s.pending)-1]

@@ -41,7 +41,9 @@ func (p *peers) do(ctx context.Context, id int32, req kmsg.Request, version int1
 		return nil, err
 	}
 	if from, to, ok := conn.PeerVersions(req.Key()); ok && to < version {
-		return nil, &wire.UnsupportedVersionError{Key: req.Key(), PeerMin: from, PeerMax: to, OurMin: version, OurMax: req.MaxVersion(), Want: -1}
+		return nil, &wire.UnsupportedVersionError{
+			Key: req.Key(), PeerMin: from, PeerMax: to, OurMin: version, OurMax: req.MaxVersion(), Want: -1,
+		}
 	}
 	resp, err := conn.Request(ctx, req)
 	if err != nil {

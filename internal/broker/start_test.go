@@ -28,7 +28,8 @@ func TestM028_start_without_controllers(t *testing.T) {
 				p := &published{moved: make(chan struct{})}
 				var serving sync.WaitGroup
 				b := New(Options{
-					NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
+					NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1,
+					LogDirIDs:   [][16]byte{{9}},
 					Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
 					ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 						if up == 0 || time.Since(start) < up {
@@ -38,15 +39,20 @@ func TestM028_start_without_controllers(t *testing.T) {
 						serving.Go(func() { f.serve(theirs) })
 						return ours, nil
 					}},
-					HeartbeatInterval: 2 * time.Second, RegistrationTimeout: time.Minute, QuorumRequestTimeout: 2 * time.Second,
-					ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, Logger: slog.New(slog.DiscardHandler),
+					HeartbeatInterval: 2 * time.Second, RegistrationTimeout: time.Minute,
+					QuorumRequestTimeout: 2 * time.Second,
+					ShutdownTimeout:      5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take,
+					Logger: slog.New(slog.DiscardHandler),
 				})
 				b.Start()
 				err := b.Ready(t.Context())
 				switch waited := time.Since(start); {
-				case up == 0 && (err == nil || waited != time.Minute || !strings.Contains(err.Error(), "could not register within 1m0s: no controller responded: check controller.quorum.voters")):
+				case up == 0 && (err == nil || waited != time.Minute ||
+					!strings.Contains(err.Error(),
+						"could not register within 1m0s: no controller responded: check controller.quorum.voters")):
 					t.Errorf("after %v: %v", waited, err)
-				case up > 0 && (err != nil || waited < up || waited > up+5*time.Second || b.State() != StateRunning || b.Epoch() != 77):
+				case up > 0 && (err != nil || waited < up || waited > up+5*time.Second || b.State() != StateRunning ||
+					b.Epoch() != 77):
 					t.Errorf("after %v: %v, state %v, epoch %d", waited, err, b.State(), b.Epoch())
 				}
 				b.Stop()
@@ -83,7 +89,8 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 				return ours, nil
 			}},
 			HeartbeatInterval: 2 * time.Second, RegistrationTimeout: time.Minute, QuorumRequestTimeout: 2 * time.Second,
-			ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, Logger: slog.New(slog.DiscardHandler),
+			ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take,
+			Logger: slog.New(slog.DiscardHandler),
 		})
 		b.Start()
 		if err := b.Ready(t.Context()); err != nil {
@@ -99,8 +106,12 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		_, err := b.Forward(ctx, Forwarded{Request: []byte{0, 19, 0, 7}, PrincipalType: "User", PrincipalName: "a", ClientAddress: net.IPv4(127, 0, 0, 1)})
-		if waited := time.Since(start); !errors.Is(err, ErrNoController) && !errors.Is(err, context.DeadlineExceeded) || waited != time.Minute {
+		_, err := b.Forward(ctx, Forwarded{
+			Request: []byte{0, 19, 0, 7}, PrincipalType: "User", PrincipalName: "a",
+			ClientAddress: net.IPv4(127, 0, 0, 1),
+		})
+		if waited := time.Since(start); !errors.Is(err, ErrNoController) && !errors.Is(err, context.DeadlineExceeded) ||
+			waited != time.Minute {
 			t.Errorf("after %v: %v", waited, err)
 		}
 		if lag := b.MetadataLag(); lag < time.Minute || lag > time.Minute+time.Second {
@@ -142,7 +153,8 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 	t.Parallel()
 	for name, another := range map[string]bool{"another snapshot": true, "the same snapshot": false} {
 		f := newFakeController(t)
-		f.snapshot, f.snapshotID = snapshotOf(t, version(), unfenced(), topic("old", 5), topic(strings.Repeat("x", 200), 7)), [2]int64{40, 1}
+		f.snapshot, f.snapshotID = snapshotOf(t, version(), unfenced(), topic("old", 5),
+			topic(strings.Repeat("x", 200), 7)), [2]int64{40, 1}
 		f.end, f.hw = 40, 40
 		var once sync.Once
 		f.onChunk = func(position int64) {
@@ -153,7 +165,8 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 				f.change(func() {
 					f.epoch++
 					if another {
-						f.snapshot, f.snapshotID = snapshotOf(t, version(), unfenced(), topic("new", 6), topic(strings.Repeat("y", 300), 8)), [2]int64{50, 2}
+						f.snapshot, f.snapshotID = snapshotOf(t, version(), unfenced(), topic("new", 6),
+							topic(strings.Repeat("y", 300), 8)), [2]int64{50, 2}
 						f.end, f.hw = 50, 50
 					}
 				})
@@ -165,7 +178,8 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 			want, end = "new", 50
 		}
 		image := p.until(t, "topic "+want+" exists", hasTopic(want))
-		if _, mixed := image.Topic(map[bool]string{true: "old", false: "new"}[another]); mixed || image.Offset() != end-1 || image.Topics().Len() != 2 {
+		if _, mixed := image.Topic(map[bool]string{true: "old", false: "new"}[another]); mixed ||
+			image.Offset() != end-1 || image.Topics().Len() != 2 {
 			t.Errorf("%s: image at %d with %d topics", name, image.Offset(), image.Topics().Len())
 		}
 		f.mu.Lock()
@@ -177,7 +191,8 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 		}
 		p.mu.Unlock()
 		again := slices.IndexFunc(requested, func(s string) bool { return strings.HasSuffix(s, " at 0 in 2") })
-		if len(requested) < 4 || !strings.HasSuffix(requested[0], "at 0 in 1") || !strings.HasSuffix(requested[1], "at 100 in 1") || again != 2 {
+		if len(requested) < 4 || !strings.HasSuffix(requested[0], "at 0 in 1") ||
+			!strings.HasSuffix(requested[1], "at 100 in 1") || again != 2 {
 			t.Errorf("%s: asked for %q", name, requested)
 		}
 	}

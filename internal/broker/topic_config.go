@@ -17,19 +17,24 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	values := layers.Topic(image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
 	own := layers.EffectiveBroker()
 	c := log.Config{
-		SegmentBytes: int32(values.Int("segment.bytes")), SegmentMs: values.Long("segment.ms"), SegmentJitterMs: values.Long("segment.jitter.ms"),
-		SegmentIndexBytes: int32(values.Int("segment.index.bytes")), IndexIntervalBytes: int32(values.Int("index.interval.bytes")),
-		Preallocate: values.Bool("preallocate"), MaxMessageBytes: int32(values.Int("max.message.bytes")),
+		SegmentBytes: int32(values.Int("segment.bytes")), SegmentMs: values.Long("segment.ms"),
+		SegmentJitterMs:    values.Long("segment.jitter.ms"),
+		SegmentIndexBytes:  int32(values.Int("segment.index.bytes")),
+		IndexIntervalBytes: int32(values.Int("index.interval.bytes")),
+		Preallocate:        values.Bool("preallocate"), MaxMessageBytes: int32(values.Int("max.message.bytes")),
 		MaxDecompressedBytes: values.Long("max.decompressed.message.bytes"),
 		CompressionType:      values.String("compression.type"), GzipLevel: values.Int("compression.gzip.level"),
 		LZ4Level: values.Int("compression.lz4.level"), ZstdLevel: values.Int("compression.zstd.level"),
 		LogAppendTime:        values.String("message.timestamp.type") == "LogAppendTime",
-		TimestampBeforeMaxMs: values.Long("message.timestamp.before.max.ms"), TimestampAfterMaxMs: values.Long("message.timestamp.after.max.ms"),
-		FlushMessages: values.Long("flush.messages"), FlushMs: values.Long("flush.ms"),
+		TimestampBeforeMaxMs: values.Long("message.timestamp.before.max.ms"),
+		TimestampAfterMaxMs:  values.Long("message.timestamp.after.max.ms"),
+		FlushMessages:        values.Long("flush.messages"), FlushMs: values.Long("flush.ms"),
 		RetentionMs: values.Long("retention.ms"), RetentionBytes: values.Long("retention.bytes"),
-		FileDeleteDelayMs: values.Long("file.delete.delay.ms"), MaxCompactionLagMs: values.Long("max.compaction.lag.ms"),
+		FileDeleteDelayMs:  values.Long("file.delete.delay.ms"),
+		MaxCompactionLagMs: values.Long("max.compaction.lag.ms"),
 		MinCompactionLagMs: values.Long("min.compaction.lag.ms"), DeleteRetentionMs: values.Long("delete.retention.ms"),
-		MinCleanableRatio: values.Double("min.cleanable.dirty.ratio"), ProducerExpirationMs: own.Long("producer.id.expiration.ms"),
+		MinCleanableRatio:     values.Double("min.cleanable.dirty.ratio"),
+		ProducerExpirationMs:  own.Long("producer.id.expiration.ms"),
 		MaxProducers:          own.Long("producer.id.max.count"),
 		TxnVerificationStrict: own.Bool("transaction.partition.verification.enable"),
 		Cleanup:               cleanup(values.List("cleanup.policy")),
@@ -64,8 +69,9 @@ func throttled(list []string, nodeID int32) (t replica.Throttled) {
 // ReplicationRates returns this broker's replication quotas.
 func ReplicationRates(image *metadata.Image, static *config.Broker, nodeID int32) replica.Rates {
 	own := Settings(image, static, nodeID)
-	return replica.Rates{Leader: own.Long("leader.replication.throttled.rate"), Follower: own.Long("follower.replication.throttled.rate"),
-		Moves: own.Long("replica.alter.log.dirs.io.max.bytes.per.second")}
+	return replica.Rates{Leader: own.Long("leader.replication.throttled.rate"),
+		Follower: own.Long("follower.replication.throttled.rate"),
+		Moves:    own.Long("replica.alter.log.dirs.io.max.bytes.per.second")}
 }
 
 // Layers returns the dynamic and static settings of a broker.
@@ -87,8 +93,9 @@ func CleanerConfig(image *metadata.Image, static *config.Broker, nodeID int32) l
 	own := Layers(image, static, nodeID).EffectiveBroker()
 	o := log.CleanerOptions{
 		Threads: own.Int("log.cleaner.threads"), DedupeBufferBytes: own.Long("log.cleaner.dedupe.buffer.size"),
-		LoadFactor: own.Double("log.cleaner.io.buffer.load.factor"), MaxBytesPerSecond: own.Double("log.cleaner.io.max.bytes.per.second"),
-		Backoff: own.Duration("log.cleaner.backoff.ms"),
+		LoadFactor:        own.Double("log.cleaner.io.buffer.load.factor"),
+		MaxBytesPerSecond: own.Double("log.cleaner.io.max.bytes.per.second"),
+		Backoff:           own.Duration("log.cleaner.backoff.ms"),
 	}
 	if !own.Bool("log.cleaner.enable") {
 		o.Threads = 0

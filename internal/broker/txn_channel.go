@@ -65,7 +65,8 @@ func NewTxnChannel(b *Broker, local func() *coordinator.Transactions, o TxnChann
 	}
 	self := fmt.Sprintf("broker-%d-", b.opts.NodeID)
 	life, end := context.WithCancel(context.Background())
-	return &TxnChannel{o: o, broker: b, local: local, coordinators: newPeers(b, o.Listener, self+"txn-verifier"), markers: newPeers(b, o.Listener, self+"txn-markers"),
+	return &TxnChannel{o: o, broker: b, local: local, coordinators: newPeers(b, o.Listener, self+"txn-verifier"),
+		markers:  newPeers(b, o.Listener, self+"txn-markers"),
 		batchers: map[int32]*addBatcher{}, life: life, end: end}
 }
 
@@ -84,7 +85,8 @@ func (c *TxnChannel) Close() {
 func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerification) []error {
 	results := c.Verify(ctx, v)
 	for i, err := range results {
-		if errors.Is(err, ErrTxnNetwork) || errors.Is(err, coordinator.ErrLoading) || errors.Is(err, shard.ErrCoordinatorNotAvailable) || errors.Is(err, shard.ErrNotCoordinator) {
+		if errors.Is(err, ErrTxnNetwork) || errors.Is(err, coordinator.ErrLoading) ||
+			errors.Is(err, shard.ErrCoordinatorNotAvailable) || errors.Is(err, shard.ErrNotCoordinator) {
 			results[i] = errors.Join(core.ErrTxnUnverified, err)
 		}
 	}
@@ -122,7 +124,10 @@ func anyConcurrent(results []error) bool {
 }
 
 func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) []error {
-	req := txn.AddRequest{ID: v.TransactionalID, ProducerID: v.ProducerID, ProducerEpoch: v.ProducerEpoch, Version: txn.Version2, VerifyOnly: !v.Add}
+	req := txn.AddRequest{
+		ID: v.TransactionalID, ProducerID: v.ProducerID, ProducerEpoch: v.ProducerEpoch, Version: txn.Version2,
+		VerifyOnly: !v.Add,
+	}
 	for _, p := range v.Partitions {
 		req.Partitions = append(req.Partitions, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
 	}
@@ -270,7 +275,8 @@ func (b *addBatcher) send(calls []*addCall) {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	for _, call := range calls {
 		t := kmsg.NewAddPartitionsToTxnRequestTransaction()
-		t.TransactionalID, t.ProducerID, t.ProducerEpoch, t.VerifyOnly = call.req.ID, call.req.ProducerID, call.req.ProducerEpoch, call.req.VerifyOnly
+		t.TransactionalID, t.ProducerID, t.ProducerEpoch, t.VerifyOnly =
+			call.req.ID, call.req.ProducerID, call.req.ProducerEpoch, call.req.VerifyOnly
 		at := map[string]int{}
 		for _, tp := range call.req.Partitions {
 			i, ok := at[tp.Topic]
@@ -362,7 +368,9 @@ func addError(code int16) error {
 
 // WriteMarkers sends transaction markers to broker id, the leader of their partitions. It returns the outcomes by
 // marker and partition, or nil if the request failed.
-func (c *TxnChannel) WriteMarkers(ctx context.Context, id int32, markers []coordinator.Marker) [][]coordinator.MarkerOutcome {
+func (c *TxnChannel) WriteMarkers(
+	ctx context.Context, id int32, markers []coordinator.Marker,
+) [][]coordinator.MarkerOutcome {
 	if id == c.broker.opts.NodeID {
 		return c.writeHere(ctx, markers)
 	}
@@ -397,7 +405,9 @@ func markerRequest(m coordinator.Marker) kmsg.WriteTxnMarkersRequestMarker {
 }
 
 // markerOutcomes matches a response to markers by producer ID and partition.
-func markerOutcomes(markers []coordinator.Marker, response *kmsg.WriteTxnMarkersResponse) [][]coordinator.MarkerOutcome {
+func markerOutcomes(
+	markers []coordinator.Marker, response *kmsg.WriteTxnMarkersResponse,
+) [][]coordinator.MarkerOutcome {
 	type key struct {
 		producerID int64
 		tp         kafka.TopicPartition
@@ -407,7 +417,9 @@ func markerOutcomes(markers []coordinator.Marker, response *kmsg.WriteTxnMarkers
 		m := &response.Markers[i]
 		for k := range m.Topics {
 			for _, p := range m.Topics[k].Partitions {
-				codes[key{m.ProducerID, kafka.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
+				codes[key{
+					m.ProducerID, kafka.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition},
+				}] = p.ErrorCode
 			}
 		}
 	}
@@ -463,7 +475,10 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 	keysOf := map[bool][]key{}
 	for i, m := range markers {
 		errs[i] = make([]error, len(m.Partitions))
-		marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: m.CoordinatorEpoch}
+		marker := record.EndTxnMarker{
+			Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch,
+			CoordinatorEpoch: m.CoordinatorEpoch,
+		}
 		v2 := m.Version >= txn.Version2
 		for k, tp := range m.Partitions {
 			if tp.Topic == kafka.GroupTopic {
@@ -472,10 +487,14 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 			}
 			req := requests[v2]
 			if req == nil {
-				req = &replica.ProduceRequest{Acks: -1, Timeout: c.o.RequestTimeout, Origin: log.OriginCoordinator, TxnV2: v2}
+				req = &replica.ProduceRequest{
+					Acks: -1, Timeout: c.o.RequestTimeout, Origin: log.OriginCoordinator, TxnV2: v2,
+				}
 				requests[v2] = req
 			}
-			req.Partitions = append(req.Partitions, replica.ProducePartition{Topic: tp.Topic, Partition: tp.Partition, Records: record.NewEndTxnBatch(marker, now)})
+			req.Partitions = append(req.Partitions, replica.ProducePartition{
+				Topic: tp.Topic, Partition: tp.Partition, Records: record.NewEndTxnBatch(marker, now),
+			})
 			keysOf[v2] = append(keysOf[v2], key{i, k})
 		}
 	}

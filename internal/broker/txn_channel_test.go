@@ -15,7 +15,10 @@ func TestAppendMarkersTooLate(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	markers := []coordinator.Marker{{Partitions: []kafka.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}, {Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic}}}}
+	markers := []coordinator.Marker{
+		{Partitions: []kafka.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}},
+		{Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic}}},
+	}
 	got := (&TxnChannel{}).AppendMarkers(ctx, markers) // an attempted write would panic
 	for i, m := range markers {
 		if len(got[i]) != len(m.Partitions) {

@@ -21,7 +21,9 @@ import (
 )
 
 // connect creates the client for one command. options override the shared ones.
-func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo.Opt) (*kgo.Client, *admin.Dialer, error) {
+func (e *env) connect(
+	cmdFlags interface{ Changed(string) bool }, options ...kgo.Opt,
+) (*kgo.Client, *admin.Dialer, error) {
 	bootstrap, shared, err := e.clientConfig(cmdFlags.Changed("bootstrap-server"))
 	if err != nil {
 		return nil, nil, err
@@ -35,7 +37,8 @@ func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo
 		}
 	}
 	d := admin.NewDialer(bootstrap)
-	shared = append(shared, kgo.SeedBrokers(bootstrap...), kgo.Dialer(d.Dial), kgo.RetryTimeout(admin.RequestTimeout), kgo.MetadataMinAge(20*time.Millisecond))
+	shared = append(shared, kgo.SeedBrokers(bootstrap...), kgo.Dialer(d.Dial), kgo.RetryTimeout(admin.RequestTimeout),
+		kgo.MetadataMinAge(20*time.Millisecond))
 	client, err := kgo.NewClient(append(shared, options...)...)
 	if err != nil {
 		return nil, nil, usageError{err}
@@ -88,24 +91,30 @@ func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []k
 		case "request.timeout.ms", "default.api.timeout.ms":
 			ms, err := strconv.Atoi(value)
 			if err != nil || ms <= 0 {
-				return nil, nil, usagef("--command-config %s: %s=%s: expected a positive number of milliseconds", e.commandConfig, name, value)
+				return nil, nil, usagef("--command-config %s: %s=%s: expected a positive number of milliseconds",
+					e.commandConfig, name, value)
 			}
 			options = append(options, kgo.RequestTimeoutOverhead(saturate.Millis(int64(ms))))
 		case "client.rack":
 			options = append(options, kgo.Rack(value))
 		case "security.protocol":
 			if value != "PLAINTEXT" {
-				return nil, nil, usagef("--command-config %s: security.protocol=%s: only PLAINTEXT works in this version", e.commandConfig, value)
+				return nil, nil,
+					usagef("--command-config %s: security.protocol=%s: only PLAINTEXT works in this version",
+						e.commandConfig, value)
 			}
 		default:
-			return nil, nil, usagef("--command-config %s: %s is not a setting that this version uses", e.commandConfig, name)
+			return nil, nil, usagef("--command-config %s: %s is not a setting that this version uses", e.commandConfig,
+				name)
 		}
 	}
 	return bootstrap, append(options, kgo.ClientID(clientID)), nil
 }
 
 // withAdmin is withClient for a kadm client.
-func (e *env) withAdmin(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error) error {
+func (e *env) withAdmin(
+	ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error,
+) error {
 	return e.withClient(ctx, flags, func(ctx context.Context, client *kgo.Client) error {
 		return work(ctx, kadm.NewClient(client))
 	})
@@ -113,7 +122,9 @@ func (e *env) withAdmin(ctx context.Context, flags interface{ Changed(string) bo
 
 // withClient runs work with a client and a timeout, and adds connection advice to its error. It stops early if an
 // advertised address is unreachable.
-func (e *env) withClient(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kgo.Client) error) error {
+func (e *env) withClient(
+	ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kgo.Client) error,
+) error {
 	client, d, err := e.connect(flags)
 	if err != nil {
 		return err

@@ -19,7 +19,8 @@ func newCluster(e *env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newClusterDescribe(e), newClusterBrokers(e), newClusterQuorum(e), newClusterFeatures(e), newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e))
+	cmd.AddCommand(newClusterDescribe(e), newClusterBrokers(e), newClusterQuorum(e), newClusterFeatures(e),
+		newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e))
 	return cmd
 }
 
@@ -51,7 +52,8 @@ func (e *env) showCluster(view admin.Cluster) error {
 	}
 	e.printLine("cluster %s", view.ClusterID)
 	if view.Topics >= 0 {
-		e.printLine("topics %d, partitions %d, without leader %d, under-replicated %d", view.Topics, view.Partitions, view.Leaderless, view.UnderISR)
+		e.printLine("topics %d, partitions %d, without leader %d, under-replicated %d", view.Topics, view.Partitions,
+			view.Leaderless, view.UnderISR)
 	}
 	brokers := table{header: []string{"BROKER", "ADDRESS", "RACK", "STATE"}}
 	for _, b := range view.Brokers {
@@ -76,13 +78,15 @@ func (e *env) showCluster(view admin.Cluster) error {
 }
 
 func (e *env) showQuorum(view admin.Cluster) error {
-	e.printLine("quorum epoch %s, metadata high watermark %s", display.Number(int64(view.QuorumEpoch)), display.Number(view.HighWatermark))
+	e.printLine("quorum epoch %s, metadata high watermark %s", display.Number(int64(view.QuorumEpoch)),
+		display.Number(view.HighWatermark))
 	quorum := table{header: []string{"NODE", "ROLE", "LOG END", "LAG", "LAST FETCH"}}
 	for _, m := range view.Quorum {
 		if m.Node < 0 {
 			m.Role += " at " + m.Address
 		}
-		quorum.add(display.Number(int64(m.Node)), m.Role, display.Number(m.LogEndOffset), display.Number(m.Lag), display.Text(m.LastFetch))
+		quorum.add(display.Number(int64(m.Node)), m.Role, display.Number(m.LogEndOffset), display.Number(m.Lag),
+			display.Text(m.LastFetch))
 	}
 	return e.show(nil, quorum)
 }

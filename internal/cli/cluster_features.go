@@ -23,7 +23,8 @@ func newClusterFeatures(e *env) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newFeaturesDescribe(e), newFeaturesChange(e, "upgrade", upgradeFeatures), newFeaturesChange(e, "downgrade", downgradeFeatures))
+	cmd.AddCommand(newFeaturesDescribe(e), newFeaturesChange(e, "upgrade", upgradeFeatures),
+		newFeaturesChange(e, "downgrade", downgradeFeatures))
 	return cmd
 }
 
@@ -66,8 +67,11 @@ func featureTable(features []admin.Feature) table {
 func newFeaturesChange(e *env, word string, kind int8) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
-		Use:   word + " NAME=LEVEL...",
-		Short: map[int8]string{upgradeFeatures: "Upgrade features to levels that every node supports", downgradeFeatures: "Downgrade features, if no metadata would be lost"}[kind],
+		Use: word + " NAME=LEVEL...",
+		Short: map[int8]string{
+			upgradeFeatures:   "Upgrade features to levels that every node supports",
+			downgradeFeatures: "Downgrade features, if no metadata would be lost",
+		}[kind],
 		Long: map[int8]string{
 			upgradeFeatures: `Upgrade features atomically. Upgrade the software on every node first: a level that any node
 does not support is rejected. An upgrade that changes the metadata format cannot be reverted.`,
@@ -88,7 +92,8 @@ does not support is rejected. An upgrade that changes the metadata format cannot
 					return usagef("cluster features %s %s: write name=level, such as metadata.version=33", word, arg)
 				}
 				one := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-				one.Feature, one.MaxVersionLevel, one.UpgradeType, one.AllowDowngrade = name, int16(n), kind, kind == downgradeFeatures
+				one.Feature, one.MaxVersionLevel, one.UpgradeType, one.AllowDowngrade =
+					name, int16(n), kind, kind == downgradeFeatures
 				req.FeatureUpdates = append(req.FeatureUpdates, one)
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {

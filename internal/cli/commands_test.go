@@ -40,7 +40,8 @@ func TestEveryHelpHasExamples(t *testing.T) {
 		}
 	}
 	walk(newRoot(&env{}))
-	if r := runAt("127.0.0.1:1", "", "topic", "create", "--help"); r.status != 0 || !strings.Contains(r.out, "stele topic create orders --partitions 12") {
+	if r := runAt("127.0.0.1:1", "", "topic", "create", "--help"); r.status != 0 ||
+		!strings.Contains(r.out, "stele topic create orders --partitions 12") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -51,7 +52,8 @@ func TestTopics(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-orders")
 	ok(t, "", "topic", "create", "t-orders", "-p", "3", "-c", "retention.ms=86400000")
-	if out := ok(t, "", "topic", "list"); !strings.Contains(out, "TOPIC ") || !strings.Contains(out, "t-orders") || strings.Contains(out, "__consumer") {
+	if out := ok(t, "", "topic", "list"); !strings.Contains(out, "TOPIC ") || !strings.Contains(out, "t-orders") ||
+		strings.Contains(out, "__consumer") {
 		t.Errorf("%s", out)
 	}
 	listed := asJSON[[]map[string]any](t, "topic", "list")
@@ -61,20 +63,26 @@ func TestTopics(t *testing.T) {
 		t.Errorf("%v", listed)
 	}
 	out := ok(t, "", "topic", "describe", "t-orders")
-	for _, words := range []string{"PARTITION", "HIGH WATERMARK", "retention.ms=86400000", "survives kill -9, not power loss"} {
+	for _, words := range []string{
+		"PARTITION", "HIGH WATERMARK", "retention.ms=86400000", "survives kill -9, not power loss",
+	} {
 		if !strings.Contains(out, words) {
 			t.Errorf("%q is missing in %s", words, out)
 		}
 	}
-	ok(t, "", "topic", "alter", "t-orders", "--partitions", "5", "--config", "flush.messages=1", "--delete-config", "retention.ms")
+	ok(t, "", "topic", "alter", "t-orders", "--partitions", "5", "--config", "flush.messages=1", "--delete-config",
+		"retention.ms")
 	views := asJSON[[]admin.Topic](t, "topic", "describe", "t-orders")
-	if len(views) != 1 || len(views[0].Partitions) != 5 || !strings.Contains(views[0].Durability, "fsync") || len(views[0].Configs) != 1 || views[0].Partitions[4].HighWatermark != 0 {
+	if len(views) != 1 || len(views[0].Partitions) != 5 || !strings.Contains(views[0].Durability, "fsync") ||
+		len(views[0].Configs) != 1 || views[0].Partitions[4].HighWatermark != 0 {
 		t.Errorf("%+v", views)
 	}
 	ok(t, "", "topic", "create", "t-orders", "--if-not-exists")
-	fails(t, 1, []string{"topic", "create", "t-orders"}, "create topic t-orders", "TOPIC_ALREADY_EXISTS", "choose another name")
+	fails(t, 1, []string{"topic", "create", "t-orders"}, "create topic t-orders", "TOPIC_ALREADY_EXISTS",
+		"choose another name")
 	fails(t, 1, []string{"topic", "create", "no/slash"}, "INVALID_TOPIC_EXCEPTION", "use letters")
-	fails(t, 1, []string{"topic", "create", "t-wide", "-r", "3"}, "INVALID_REPLICATION_FACTOR", "stele cluster describe")
+	fails(t, 1, []string{"topic", "create", "t-wide", "-r", "3"}, "INVALID_REPLICATION_FACTOR",
+		"stele cluster describe")
 	fails(t, 1, []string{"topic", "describe", "t-nowhere"}, "UNKNOWN_TOPIC_OR_PARTITION", "stele topic list")
 	ok(t, "", "topic", "delete", "t-orders")
 	fails(t, 1, []string{"topic", "delete", "t-orders"}, "UNKNOWN_TOPIC_OR_PARTITION")
@@ -96,7 +104,10 @@ func TestUsageErrors(t *testing.T) {
 		{[]string{"produce"}, "stele: produce: TOPIC is missing"},
 		{[]string{"produce", "x", "y"}, "produce takes one TOPIC, but was given 2 arguments"},
 		{[]string{"consume", ""}, "consume: a name is empty"},
-		{[]string{"topic", "create", "x", "-p", "few"}, `invalid argument "few" for "-p, --partitions" flag: invalid syntax (see`},
+		{
+			[]string{"topic", "create", "x", "-p", "few"},
+			`invalid argument "few" for "-p, --partitions" flag: invalid syntax (see`,
+		},
 		{[]string{"consume", "x", "--count", "-1"}, "0 for no limit"},
 		{[]string{"consume", "x", "--format", "100%"}, "write %% for a percent sign"},
 		{[]string{"produce", "x", "--max-line-bytes", "0"}, "use 1 to"},
@@ -137,14 +148,16 @@ func TestProduceAndConsume(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-kv")
 	ok(t, "", "topic", "create", "t-kv", "-p", "2")
-	ok(t, "k1:v1\nk2:NULL\nNULL:v3\n", "produce", "t-kv", "-k", ":", "--null", "NULL", "-H", "a=1", "-H", "b=", "-p", "1", "--acks", "1", "-z", "lz4")
+	ok(t, "k1:v1\nk2:NULL\nNULL:v3\n", "produce", "t-kv", "-k", ":", "--null", "NULL", "-H", "a=1", "-H", "b=", "-p",
+		"1", "--acks", "1", "-z", "lz4")
 	out := ok(t, "", "consume", "t-kv", "--stop-at-end", "--format", `%t/%p/%o@%e %k=%v [%h]\t100%%`)
 	if want := "t-kv/1/0@0 k1=v1 [a=1,b=]\t100%\nt-kv/1/1@0 k2=null [a=1,b=]\t100%\nt-kv/1/2@0 null=v3 [a=1,b=]\t100%\n"; out != want {
 		t.Errorf("got %q, want %q", out, want)
 	}
 	out = ok(t, "", "consume", "t-kv", "-e", "-p", "1", "--from", "1", "-n", "1", "-o", "json")
 	var r jsonRecord
-	if err := json.Unmarshal([]byte(out), &r); err != nil || r.Offset != 1 || r.LeaderEpoch != 0 || *r.Key != "k2" || r.Value != nil || len(r.Headers) != 2 {
+	if err := json.Unmarshal([]byte(out), &r); err != nil || r.Offset != 1 || r.LeaderEpoch != 0 || *r.Key != "k2" ||
+		r.Value != nil || len(r.Headers) != 2 {
 		t.Errorf("%s %v", out, err)
 	}
 	if out = ok(t, "", "consume", "t-kv", "-e", "-p", "0"); out != "" {
@@ -160,14 +173,18 @@ func TestProduceAndConsume(t *testing.T) {
 	if err := os.WriteFile(file, []byte("\xff\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out = ok(t, "", "produce", "t-kv", "-p", "0", "--file", file, "-o", "json", "--acks", "0"); !strings.Contains(out, `"records": 1`) {
+	if out = ok(t, "", "produce", "t-kv", "-p", "0", "--file", file, "-o", "json", "--acks",
+		"0"); !strings.Contains(out, `"records": 1`) {
 		t.Errorf("%q", out)
 	}
 	fails(t, 1, []string{"consume", "t-kv", "-e", "-p", "7"}, "no partition 7", "stele topic describe")
 	fails(t, 1, []string{"consume", "t-absent", "-e"}, "UNKNOWN_TOPIC_OR_PARTITION")
-	check(t, run(t, "no separator\n", "produce", "t-kv", "-k", ":"), 1, []string{"produce"}, "line 1 has no key separator")
-	check(t, run(t, strings.Repeat("x", 100), "produce", "t-kv", "--max-line-bytes", "10"), 1, []string{"produce"}, "--max-line-bytes")
-	check(t, run(t, strings.Repeat("x", 1<<20+1), "produce", "t-kv"), 1, []string{"produce"}, "--max-line-bytes", "max.message.bytes")
+	check(t, run(t, "no separator\n", "produce", "t-kv", "-k", ":"), 1, []string{"produce"},
+		"line 1 has no key separator")
+	check(t, run(t, strings.Repeat("x", 100), "produce", "t-kv", "--max-line-bytes", "10"), 1, []string{"produce"},
+		"--max-line-bytes")
+	check(t, run(t, strings.Repeat("x", 1<<20+1), "produce", "t-kv"), 1, []string{"produce"}, "--max-line-bytes",
+		"max.message.bytes")
 }
 
 // For each codec, 100,000 records round-trip through an auto-created topic, with and without a group. The group resumes
@@ -209,16 +226,19 @@ func TestGroups(t *testing.T) {
 		t.Fatalf("%+v", view)
 	}
 	at := slices.IndexFunc(view[0].Offsets, func(o admin.GroupOffset) bool { return o.Partition == 0 })
-	if at < 0 || view[0].Offsets[at].CommittedOffset != 4 || view[0].Offsets[at].CommittedEpoch != 0 || view[0].Offsets[at].Lag != 6 {
+	if at < 0 || view[0].Offsets[at].CommittedOffset != 4 || view[0].Offsets[at].CommittedEpoch != 0 ||
+		view[0].Offsets[at].Lag != 6 {
 		t.Errorf("%+v", offsets(view[0].Offsets))
 	}
-	if out := ok(t, "", "group", "describe", "g-groups"); !strings.Contains(out, "COMMITTED") || !strings.Contains(out, "t-groups") {
+	if out := ok(t, "", "group", "describe", "g-groups"); !strings.Contains(out, "COMMITTED") ||
+		!strings.Contains(out, "t-groups") {
 		t.Errorf("%s", out)
 	}
 	if out := ok(t, "", "group", "list"); !strings.Contains(out, "g-groups") {
 		t.Errorf("%s", out)
 	}
-	if out := ok(t, "", "group", "reset-offsets", "g-groups", "-t", "t-groups", "--to", "-3"); !strings.Contains(out, "nothing was changed") {
+	if out := ok(t, "", "group", "reset-offsets", "g-groups", "-t", "t-groups", "--to", "-3"); !strings.Contains(out,
+		"nothing was changed") {
 		t.Errorf("%s", out)
 	}
 	ok(t, "", "group", "reset-offsets", "g-groups", "-t", "t-groups", "--to", "earliest", "--execute")
@@ -236,7 +256,8 @@ func TestConfigs(t *testing.T) {
 	fresh(t, "t-config")
 	ok(t, "", "topic", "create", "t-config")
 	ok(t, "", "config", "set", "-t", "t-config", "retention.ms=1000")
-	if out := ok(t, "", "config", "get", "-t", "t-config"); !strings.Contains(out, "retention.ms") || !strings.Contains(out, "1000") {
+	if out := ok(t, "", "config", "get", "-t", "t-config"); !strings.Contains(out, "retention.ms") ||
+		!strings.Contains(out, "1000") {
 		t.Errorf("%s", out)
 	}
 	got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config", "retention.ms")
@@ -244,15 +265,19 @@ func TestConfigs(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	ok(t, "", "config", "set", "-t", "t-config", "--dry-run", "retention.ms=5")
-	fails(t, 1, []string{"config", "set", "-t", "t-config", "retention.ms=soon"}, "INVALID_CONFIG", "retention.ms", "--topic TOPIC --all")
+	fails(t, 1, []string{"config", "set", "-t", "t-config", "retention.ms=soon"}, "INVALID_CONFIG", "retention.ms",
+		"--topic TOPIC --all")
 	readOnly := run(t, "", "config", "set", "--broker", "1", "num.partitions=4")
 	check(t, readOnly, 1, []string{"config", "set"}, "INVALID_REQUEST", "num.partitions is read-only")
 	if strings.Contains(readOnly.err, "malformed") {
 		t.Errorf("the request was not malformed: %s", readOnly.err)
 	}
-	fails(t, 1, []string{"config", "get", "-t", "t-config", "retention.msec"}, "no setting is called retention.msec", "--all")
+	fails(t, 1, []string{"config", "get", "-t", "t-config", "retention.msec"}, "no setting is called retention.msec",
+		"--all")
 	ok(t, "", "config", "set", "-t", "t-config", "--delete", "retention.ms")
-	if got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config"); len(got) != 1 || got[0].Name != "min.insync.replicas" { // set cluster-wide at the first start
+	if got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config"); len(got) != 1 ||
+		got[0].Name != "min.insync.replicas" {
+		// set cluster-wide at the first start
 		t.Errorf("%+v", got)
 	}
 	if got := asJSON[[]admin.Config](t, "config", "get", "--broker", "1", "--all"); len(got) < 200 {
@@ -264,7 +289,8 @@ func TestConfigs(t *testing.T) {
 func TestClusterDescribe(t *testing.T) {
 	t.Parallel()
 	view := asJSON[admin.Cluster](t, "cluster", "describe")
-	if len(view.Brokers) != 1 || view.Brokers[0].Fenced || view.QuorumLeader != 1 || len(view.Quorum) == 0 || view.Leaderless != 0 {
+	if len(view.Brokers) != 1 || view.Brokers[0].Fenced || view.QuorumLeader != 1 || len(view.Quorum) == 0 ||
+		view.Leaderless != 0 {
 		t.Errorf("%+v", view)
 	}
 	if out := ok(t, "", "cluster", "describe"); !strings.Contains(out, "running") || !strings.Contains(out, "leader") {
@@ -285,12 +311,14 @@ func TestCompletion(t *testing.T) {
 		{"consume", "t", "--group", "g-comp", "g-complete-me"},
 	} {
 		words, want := c[:len(c)-1], c[len(c)-1]
-		at := slices.Concat([]string{"__complete"}, words[:len(words)-1], []string{"--bootstrap-server=" + bootstrap}, words[len(words)-1:])
+		at := slices.Concat([]string{"__complete"}, words[:len(words)-1], []string{"--bootstrap-server=" + bootstrap},
+			words[len(words)-1:])
 		if words[len(words)-2] == "--group" {
 			at = slices.Concat([]string{"__complete", "--bootstrap-server=" + bootstrap}, words)
 		}
 		var out, errs bytes.Buffer
-		if status := Execute(at, strings.NewReader(""), &out, &errs); status != 0 || !strings.HasPrefix(out.String(), want+"\n") {
+		if status := Execute(at, strings.NewReader(""), &out, &errs); status != 0 ||
+			!strings.HasPrefix(out.String(), want+"\n") {
 			t.Errorf("%v: status %d, %q %q", at, status, out.String(), errs.String())
 		}
 	}
@@ -306,7 +334,9 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 	r, w := io.Pipe()
 	r.Close()
 	var errs bytes.Buffer
-	if status := Execute([]string{"consume", "t-pipe", "--from", "earliest", "-b", sharedNode(t)}, strings.NewReader(""), w, &errs); status != 0 || errs.Len() > 0 {
+	if status := Execute([]string{
+		"consume", "t-pipe", "--from", "earliest", "-b", sharedNode(t),
+	}, strings.NewReader(""), w, &errs); status != 0 || errs.Len() > 0 {
 		t.Errorf("status %d, %q", status, errs.String())
 	}
 }
@@ -316,7 +346,8 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 func TestUnreachableAddresses(t *testing.T) {
 	t.Parallel()
 	closed := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))
-	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker is reachable at "+closed, "connection refused", "stele serve", "--bootstrap-server")
+	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker is reachable at "+closed,
+		"connection refused", "stele serve", "--bootstrap-server")
 
 	n, err := startFor(t.Context(), t.TempDir(), "advertised.listeners=PLAINTEXT://"+closed)
 	if err != nil {
@@ -352,7 +383,15 @@ func TestHTTP(t *testing.T) {
 	if code != 200 {
 		t.Fatalf("%d %s", code, body)
 	}
-	for _, name := range []string{"stele_connections ", `stele_request_seconds_count{api="Produce"}`, `stele_topic_records_in_total{topic="t-http"} 1`, `stele_topic_bytes_in_total{topic="t-http"} `, "stele_records_in_total ", "stele_fetch_sessions ", "stele_group_offsets ", "stele_cluster_topics ", `stele_cluster_brokers{state="active"} 1`, `stele_cluster_brokers{state="fenced"} 0`, "stele_cluster_leaderless_partitions 0", "stele_topics_shown ", `stele_leader_changes_total{role="leader"}`, `stele_log_events_total{event="log_truncated"}`, "stele_log_dir_online{", "stele_active_controller 1", "stele_broker_state{", "go_goroutines ", "stele_leaders "} {
+	for _, name := range []string{
+		"stele_connections ", `stele_request_seconds_count{api="Produce"}`,
+		`stele_topic_records_in_total{topic="t-http"} 1`, `stele_topic_bytes_in_total{topic="t-http"} `,
+		"stele_records_in_total ", "stele_fetch_sessions ", "stele_group_offsets ", "stele_cluster_topics ",
+		`stele_cluster_brokers{state="active"} 1`, `stele_cluster_brokers{state="fenced"} 0`,
+		"stele_cluster_leaderless_partitions 0", "stele_topics_shown ", `stele_leader_changes_total{role="leader"}`,
+		`stele_log_events_total{event="log_truncated"}`, "stele_log_dir_online{", "stele_active_controller 1",
+		"stele_broker_state{", "go_goroutines ", "stele_leaders ",
+	} {
 		if !strings.Contains(body, "\n"+name) {
 			t.Errorf("%s is missing in the metrics", name)
 		}
@@ -362,8 +401,11 @@ func TestHTTP(t *testing.T) {
 		known[m.Name] = true
 	}
 	_, partitions := get("/metrics/partitions?topic=t-http")
-	for _, want := range []string{"stele_partition_log_end_offset{partition=\"0\",topic=\"t-http\"} 1\n", "stele_partition_high_watermark{partition=\"0\",topic=\"t-http\"} 1\n",
-		"stele_partition_leader{partition=\"0\",topic=\"t-http\"} 1\n", "stele_partition_in_sync_replicas{partition=\"0\",topic=\"t-http\"} 1\n", "stele_partition_segments{partition=\"0\",topic=\"t-http\"} 1\n"} {
+	for _, want := range []string{"stele_partition_log_end_offset{partition=\"0\",topic=\"t-http\"} 1\n",
+		"stele_partition_high_watermark{partition=\"0\",topic=\"t-http\"} 1\n",
+		"stele_partition_leader{partition=\"0\",topic=\"t-http\"} 1\n",
+		"stele_partition_in_sync_replicas{partition=\"0\",topic=\"t-http\"} 1\n",
+		"stele_partition_segments{partition=\"0\",topic=\"t-http\"} 1\n"} {
 		if !strings.Contains(partitions, want) {
 			t.Errorf("%s is missing in the partitions' metrics:\n%s", want, partitions)
 		}

@@ -25,21 +25,28 @@ func (e *env) addCompletions(root *cobra.Command) {
 		return listed.Groups(), err
 	})
 	for path, complete := range map[string]completer{
-		"produce": topics, "consume": topics, "topic describe": topics, "topic alter": topics, "topic delete": topics, "topic producers": topics,
-		"partition history": topics, "group explain": groups, "group describe": groups, "group delete": groups, "group reset-offsets": groups, "partition reassign plan": topics,
+		"produce": topics, "consume": topics, "topic describe": topics, "topic alter": topics, "topic delete": topics,
+		"topic producers":   topics,
+		"partition history": topics, "group explain": groups, "group describe": groups, "group delete": groups,
+		"group reset-offsets": groups, "partition reassign plan": topics,
 	} {
 		if cmd, _, err := root.Find(strings.Fields(path)); err == nil {
 			cmd.ValidArgsFunction = complete
 		}
 	}
 	none := cobra.FixedCompletions(nil, cobra.ShellCompDirectiveNoFileComp)
-	for _, path := range []string{"serve", "topic list", "topic create", "group list", "config get", "config set", "cluster describe", "cluster log-dirs", "cluster unregister", "cluster voters list", "cluster voters add", "cluster voters remove", "quota list", "quota set"} {
+	for _, path := range []string{
+		"serve", "topic list", "topic create", "group list", "config get", "config set", "cluster describe",
+		"cluster log-dirs", "cluster unregister", "cluster voters list", "cluster voters add", "cluster voters remove",
+		"quota list", "quota set",
+	} {
 		if cmd, _, err := root.Find(strings.Fields(path)); err == nil {
 			cmd.ValidArgsFunction = none
 		}
 	}
 	for path, flags := range map[string]map[string]completer{
-		"events": {"group": groups, "topic": topics}, "consume": {"group": groups}, "group reset-offsets": {"topic": topics}, "config get": {"topic": topics}, "config set": {"topic": topics},
+		"events": {"group": groups, "topic": topics}, "consume": {"group": groups},
+		"group reset-offsets": {"topic": topics}, "config get": {"topic": topics}, "config set": {"topic": topics},
 	} {
 		cmd, _, err := root.Find(strings.Fields(path))
 		if err != nil {

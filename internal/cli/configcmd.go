@@ -93,7 +93,8 @@ func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, name
 	}
 	for _, name := range names {
 		if !found[name] {
-			return fmt.Errorf("show the configuration of %s: no setting is called %s; `%s --all` lists them", target.String(), name, target.Command())
+			return fmt.Errorf("show the configuration of %s: no setting is called %s; `%s --all` lists them",
+				target.String(), name, target.Command())
 		}
 	}
 	return e.show(rows, t)
@@ -134,7 +135,9 @@ func newConfigSet(e *env) *cobra.Command {
 	return cmd
 }
 
-func (e *env) setConfigs(ctx context.Context, adm *kadm.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool) error {
+func (e *env) setConfigs(
+	ctx context.Context, adm *kadm.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
+) error {
 	if err := admin.AlterConfigs(ctx, adm, target, changes, dryRun); err != nil {
 		return err
 	}

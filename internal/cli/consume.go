@@ -56,14 +56,18 @@ offset, the new offset and the cause are printed to standard error.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVarP(&o.group, "group", "g", "", "join this consumer group and commit the printed records")
-	flags.StringVarP(&o.from, "from", "f", "", "earliest, latest, an offset, a time, or a duration back such as -1h (default: latest; with --stop-at-end: earliest; in a group: its commits, else earliest)")
-	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil, "read only these partitions; cannot be combined with --group")
+	flags.StringVarP(&o.from, "from", "f", "",
+		"earliest, latest, an offset, a time, or a duration back such as -1h (default: latest; with --stop-at-end: earliest; in a group: its commits, else earliest)")
+	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil,
+		"read only these partitions; cannot be combined with --group")
 	flags.BoolVarP(&o.stopAtEnd, "stop-at-end", "e", false, "stop at the current end of the log")
 	flags.Int64VarP(&o.count, "count", "n", 0, "stop after this many records (0: no limit)")
 	flags.StringVar(&o.format, "format", "%v", "output format of a record")
 	flags.StringVar(&o.isolation, "isolation", "read_committed", "read_committed or read_uncommitted")
-	_ = cmd.RegisterFlagCompletionFunc("isolation", cobra.FixedCompletions([]string{"read_committed", "read_uncommitted"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("from", cobra.FixedCompletions([]string{"earliest", "latest"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("isolation",
+		cobra.FixedCompletions([]string{"read_committed", "read_uncommitted"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("from",
+		cobra.FixedCompletions([]string{"earliest", "latest"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
@@ -164,7 +168,9 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	}
 	ctx, cancel := d.CancelWhenUnreachable(ctx)
 	defer cancel()
-	r := &consumeLoop{o: &o, c: c, notes: e.err, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
+	r := &consumeLoop{
+		o: &o, c: c, notes: e.err, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10),
+	}
 	err = r.run(ctx)
 	switch {
 	case cmd.Context().Err() != nil:
@@ -248,7 +254,8 @@ func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
 		if at.Kind == admin.FromOffset {
 			return r.c.Seek(none.TopicPartition, consumer.Position{Offset: at.Value})
 		}
-		found, err := r.c.OffsetsForTimes(ctx, map[consumer.TopicPartition]time.Time{none.TopicPartition: time.UnixMilli(at.Value)})
+		found, err := r.c.OffsetsForTimes(ctx,
+			map[consumer.TopicPartition]time.Time{none.TopicPartition: time.UnixMilli(at.Value)})
 		if err != nil {
 			return err
 		}
@@ -267,7 +274,10 @@ func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
 
 // show converts r into k for printing, reusing k's header slice.
 func show(k *kgo.Record, r *consumer.Record) {
-	*k = kgo.Record{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: -1, Timestamp: r.Timestamp, Key: r.Key, Value: r.Value, Headers: k.Headers[:0]}
+	*k = kgo.Record{
+		Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: -1, Timestamp: r.Timestamp, Key: r.Key,
+		Value: r.Value, Headers: k.Headers[:0],
+	}
 	if r.Timestamp.IsZero() {
 		k.Timestamp = time.UnixMilli(-1)
 	}
@@ -354,15 +364,18 @@ func (e *env) resolveOffsets(ctx context.Context, cmd *cobra.Command, o *consume
 				first = at.Value
 			}
 			beyond, furthest = beyond && first > end.Offset, max(furthest, end.Offset)
-			progress.bounds(kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}, max(first, start.Offset), end.Offset)
+			progress.bounds(kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}, max(first, start.Offset),
+				end.Offset)
 		})
 		for _, partition := range o.partitions {
 			if problem == nil && !seen[partition] {
-				problem = fmt.Errorf("consume %s: there is no partition %d; `stele topic describe` lists them", strings.Join(o.topics, ", "), partition)
+				problem = fmt.Errorf("consume %s: there is no partition %d; `stele topic describe` lists them",
+					strings.Join(o.topics, ", "), partition)
 			}
 		}
 		if problem == nil && beyond && o.group == "" {
-			fmt.Fprintf(e.err, "note: --from %d is beyond the end: the next offset to be written is %d\n", at.Value, furthest)
+			fmt.Fprintf(e.err, "note: --from %d is beyond the end: the next offset to be written is %d\n", at.Value,
+				furthest)
 		}
 		return problem
 	})

@@ -15,7 +15,8 @@ import (
 // --stop-at-end terminates when the last records below the last stable offset are aborted and their marker is above it.
 func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 	t.Parallel()
-	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1", "transaction.partition.verification.enable=false")
+	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1",
+		"transaction.partition.verification.enable=false")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +43,9 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 		req := kmsg.NewPtrProduceRequest()
 		tx := "tx"
 		req.Acks, req.TimeoutMillis, req.TransactionID = -1, 10000, &tx
-		req.Topics = []kmsg.ProduceRequestTopic{{Topic: "ends", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}}}
+		req.Topics = []kmsg.ProduceRequestTopic{
+			{Topic: "ends", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}},
+		}
 		resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
 		if err != nil || resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode != 0 {
 			t.Fatal(err, resp)
@@ -51,7 +54,12 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 	end := func(id int64, commit bool) {
 		t.Helper()
 		req := kmsg.NewPtrWriteTxnMarkersRequest()
-		req.Markers = []kmsg.WriteTxnMarkersRequestMarker{{ProducerID: id, Committed: commit, Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: "ends", Partitions: []int32{0}}}}}
+		req.Markers = []kmsg.WriteTxnMarkersRequestMarker{
+			{
+				ProducerID: id, Committed: commit,
+				Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: "ends", Partitions: []int32{0}}},
+			},
+		}
 		resp, err := conn.Request(t.Context(), req)
 		if err != nil || resp.(*kmsg.WriteTxnMarkersResponse).Markers[0].Topics[0].Partitions[0].ErrorCode != 0 {
 			t.Fatal(err, resp)
@@ -63,7 +71,8 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 	end(1, false)
 	write(0, "behind what is open")
 	for _, row := range []struct{ isolation, group, want string }{
-		{"read_committed", "", "seen\n"}, {"read_committed", "g", "seen\n"}, {"read_uncommitted", "", "seen\naborted\nopen\nbehind what is open\n"},
+		{"read_committed", "", "seen\n"}, {"read_committed", "g", "seen\n"},
+		{"read_uncommitted", "", "seen\naborted\nopen\nbehind what is open\n"},
 	} {
 		args := []string{"consume", "ends", "--stop-at-end", "--isolation", row.isolation}
 		if row.group != "" {

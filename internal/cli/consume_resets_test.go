@@ -19,11 +19,13 @@ func TestConsumeShowsResets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	if _, err := kadm.NewClient(client).DeleteRecords(t.Context(), kadm.Offsets{"t-resets": {0: {Topic: "t-resets", At: 7}}}); err != nil {
+	if _, err := kadm.NewClient(client).DeleteRecords(t.Context(),
+		kadm.Offsets{"t-resets": {0: {Topic: "t-resets", At: 7}}}); err != nil {
 		t.Fatal(err)
 	}
 	r := run(t, "", "consume", "t-resets", "-g", "g-resets", "-e")
-	if want := "note: t-resets-0: moved from 4@0 to 7@0: below-log-start, log [7, 10), 3 skipped\n"; r.status != 0 || r.out != "8\n9\n10\n" || r.err != want {
+	if want := "note: t-resets-0: moved from 4@0 to 7@0: below-log-start, log [7, 10), 3 skipped\n"; r.status != 0 ||
+		r.out != "8\n9\n10\n" || r.err != want {
 		t.Errorf("%+v", r)
 	}
 	r = run(t, "", "consume", "t-resets", "-g", "g-resets-from", "-e", "--from", "8")

@@ -124,7 +124,8 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 	if err := c.waitReady(ctx); err != nil {
 		return err
 	}
-	c.printf("%d nodes are ready after %s; clients: --bootstrap-server %s\n", o.nodes, time.Since(began).Round(time.Millisecond), c.bootstrap())
+	c.printf("%d nodes are ready after %s; clients: --bootstrap-server %s\n", o.nodes,
+		time.Since(began).Round(time.Millisecond), c.bootstrap())
 	return c.prompt(ctx)
 }
 
@@ -171,7 +172,8 @@ offsets.topic.replication.factor=%d
 transaction.state.log.replication.factor=%d
 transaction.state.log.min.isr=%d
 min.insync.replicas=%d
-`, n.id, n.id, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics, filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)),
+`, n.id, n.id, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics,
+			filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)),
 			copies, copies, copies, max(1, copies-1), max(1, copies-1))
 		have, err := os.ReadFile(n.settings())
 		switch {
@@ -182,7 +184,8 @@ min.insync.replicas=%d
 		case err != nil:
 			return err
 		case !strings.Contains(string(have), "controller.quorum.voters="+strings.Join(voters, ",")):
-			return fmt.Errorf("%s belongs to a cluster with other nodes or ports: use the original --nodes and --port, or another --data-dir", n.settings())
+			return fmt.Errorf("%s belongs to a cluster with other nodes or ports: use the original --nodes and --port, or another --data-dir",
+				n.settings())
 		}
 	}
 	return nil
@@ -427,7 +430,9 @@ func (c *devCluster) command(ctx context.Context, words []string) error {
 	if err := act(n); err != nil {
 		return err
 	}
-	c.printf("node %d: %s\n", id, map[string]string{"kill": "killed", "stop": "stopped", "start": "started", "pause": "paused", "resume": "resumed"}[words[0]])
+	c.printf("node %d: %s\n", id, map[string]string{
+		"kill": "killed", "stop": "stopped", "start": "started", "pause": "paused", "resume": "resumed",
+	}[words[0]])
 	return nil
 }
 
@@ -454,7 +459,8 @@ func (c *devCluster) status(ctx context.Context) error {
 	var out strings.Builder
 	limited, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if execute(limited, []string{"cluster", "describe", "--bootstrap-server", bootstrap}, strings.NewReader(""), &out, io.Discard) == exitDone {
+	if execute(limited, []string{"cluster", "describe", "--bootstrap-server", bootstrap}, strings.NewReader(""), &out,
+		io.Discard) == exitDone {
 		c.printf("%s", out.String())
 	}
 	return nil

@@ -70,7 +70,10 @@ func snapshotDir(t *testing.T, dir string) string {
 func expectRejectedStart(t *testing.T, dir string, set []string, words ...string) {
 	t.Helper()
 	before := snapshotDir(t, dir)
-	args := []string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
+	args := []string{
+		"serve", "--data-dir", dir, "--set", "http.listen=", "--set",
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+	}
 	for _, s := range set {
 		args = append(args, "--set", s)
 	}
@@ -89,11 +92,13 @@ func TestM003_directory_ids(t *testing.T) {
 	dir := t.TempDir()
 	format(t, dir)
 	first := testutil.MetaProperties(t, dir)
-	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 || first.DirectoryID == kafka.ZeroUUID {
+	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 ||
+		first.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v", first)
 	}
 	format(t, dir)
-	if again := testutil.MetaProperties(t, dir); again.ClusterID != first.ClusterID || again.DirectoryID != first.DirectoryID {
+	if again := testutil.MetaProperties(t, dir); again.ClusterID != first.ClusterID ||
+		again.DirectoryID != first.DirectoryID {
 		t.Errorf("a restart made %+v of %+v", again, first)
 	}
 	edit(t, dir, `^directory\.id=.*$`, "directory.id=AAAAAAAAAAAAAAAAAAAAAw")
@@ -139,7 +144,8 @@ func TestM003_new_directory_id(t *testing.T) {
 	first := testutil.MetaProperties(t, second)
 	edit(t, second, `^directory\.id=.*\n?`, "")
 	format(t, dir, dirs)
-	if again := testutil.MetaProperties(t, second); again.DirectoryID == kafka.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
+	if again := testutil.MetaProperties(t, second); again.DirectoryID == kafka.ZeroUUID ||
+		again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
@@ -153,10 +159,13 @@ func TestM004_other_cluster_or_node(t *testing.T) {
 	dirs := []string{"log.dirs=" + a + "," + b}
 	format(t, a, dirs...)
 	cluster := testutil.MetaProperties(t, a).ClusterID
-	expectRejectedStart(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1", "7", "set node.id=1")
-	expectRejectedStart(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster, "AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
+	expectRejectedStart(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1",
+		"7", "set node.id=1")
+	expectRejectedStart(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster,
+		"AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
 	edit(t, b, `^cluster\.id=.*$`, "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ")
-	expectRejectedStart(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"), cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
+	expectRejectedStart(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"),
+		cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
 }
 
 // A newer, foreign, unreadable or locked directory is rejected with one line and left unchanged.
@@ -201,7 +210,10 @@ func TestUnusableDirectoriesAreRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer n.Stop()
-		args := []string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
+		args := []string{
+			"serve", "--data-dir", dir, "--set", "http.listen=", "--set",
+			"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+		}
 		var out, errs bytes.Buffer
 		status := Execute(args, strings.NewReader(""), &out, &errs)
 		check(t, result{status, out.String(), errs.String()}, 1, args, dir, "in use")
@@ -213,7 +225,8 @@ func TestUnusableDirectoriesAreRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		expectRejectedStart(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen", l.Addr().String(), "in use")
+		expectRejectedStart(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen",
+			l.Addr().String(), "in use")
 	})
 }
 

@@ -26,23 +26,28 @@ func TestEvents(t *testing.T) {
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
 	addr := n.Addr("PLAINTEXT").String()
 	stele := func(command string) string { return runAt(addr, lines(10), strings.Fields(command)...).out }
-	for _, command := range []string{"topic create orders", "produce orders", "config set --topic orders retention.ms=3600000",
+	for _, command := range []string{"topic create orders", "produce orders",
+		"config set --topic orders retention.ms=3600000",
 		"config set --topic orders retention.ms=never", "consume orders -g billing -e"} {
 		stele(command)
 	}
 	secret := []kadm.AlterConfig{{Name: "listener.name.plaintext.ssl.key.password", Value: new("hunter2")}}
-	if altered, err := kadm.NewClient(testutil.Client(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil || altered[0].Err == nil || strings.Contains(altered[0].ErrMessage, "hunter2") {
+	if altered, err := kadm.NewClient(testutil.Client(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil ||
+		altered[0].Err == nil || strings.Contains(altered[0].ErrMessage, "hunter2") {
 		t.Fatal(altered, err)
 	}
 	for filter, want := range map[string][]ledger.Kind{
-		"--group billing":                    {ledger.MemberJoined, ledger.Rebalance, ledger.MemberLeft, ledger.Rebalance},
+		"--group billing": {
+			ledger.MemberJoined, ledger.Rebalance, ledger.MemberLeft, ledger.Rebalance,
+		},
 		"--group billing --last 1":           {ledger.Rebalance},
 		"--topic orders --kind config,admin": {ledger.Admin, ledger.ConfigChange},
 		"--topic orders --partition 1":       {ledger.Admin, ledger.ConfigChange},
-		"--kind election":                    {ledger.Election, ledger.Election}, // of t and orders, not of __consumer_offsets
-		"--topic orders --warnings":          nil,
-		"--node 2":                           nil,
-		"--since 1ns":                        nil,
+		// of t and orders, not of __consumer_offsets
+		"--kind election":           {ledger.Election, ledger.Election},
+		"--topic orders --warnings": nil,
+		"--node 2":                  nil,
+		"--since 1ns":               nil,
 	} {
 		var got []ledger.Kind
 		for line := range strings.Lines(stele("events -o json " + filter)) {
@@ -57,7 +62,8 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	testutil.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "client reason: the consumer is closed")
+	testutil.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)",
+		"client reason: the consumer is closed")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)
 	}
@@ -76,7 +82,9 @@ func TestEventsFollow(t *testing.T) {
 	out, status := new(testutil.LockedBuffer), make(chan int, 1)
 	go func() { status <- execute(ctx, []string{"events", "-f", "-b", addr}, strings.NewReader(""), out, out) }()
 	runAt(addr, "", "topic", "create", "orders")
-	testutil.Until(t, "the topic's event", func() bool { return strings.Contains(out.String(), "orders: topic created") })
+	testutil.Until(t, "the topic's event", func() bool {
+		return strings.Contains(out.String(), "orders: topic created")
+	})
 	member, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup("next"), kgo.ConsumeTopics("orders"))
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +116,9 @@ func TestEventsOutliveARestart(t *testing.T) {
 				t.Error("the topic is there before anybody asked")
 			}
 			testutil.Contains(t, stele("events"), "first: topic created")
-			testutil.Until(t, "the topic", func() bool { return retained == 0 || strings.Contains(stele("consume", ledger.Topic, "-e"), "first") })
+			testutil.Until(t, "the topic", func() bool {
+				return retained == 0 || strings.Contains(stele("consume", ledger.Topic, "-e"), "first")
+			})
 			stele("topic", "create", "last")
 		})
 		life(func(stele func(...string) string) {
@@ -116,7 +126,8 @@ func TestEventsOutliveARestart(t *testing.T) {
 				return strings.Contains(stele("events"), "first-0: leader change; cause: the partition had no leader")
 			})
 			all := stele("events", "--internal")
-			if strings.Count(all, "topic created") != 2*retained || strings.Contains(all+stele("topic", "list"), ledger.Topic) ||
+			if strings.Count(all, "topic created") != 2*retained ||
+				strings.Contains(all+stele("topic", "list"), ledger.Topic) ||
 				strings.Count(stele("topic", "list", "--internal"), ledger.Topic) != retained {
 				t.Errorf("%s:\n%s", setting, all)
 			}
@@ -131,22 +142,26 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	addr := n.Addr("PLAINTEXT").String()
 	runAt(addr, "", "events")
 	testutil.Until(t, "the topic", func() bool { return runAt(addr, "", "consume", ledger.Topic, "-e").out != "" })
-	forger, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ClientID(broker.AdminClientID), kgo.DefaultProduceTopic(ledger.Topic))
+	forger, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ClientID(broker.AdminClientID),
+		kgo.DefaultProduceTopic(ledger.Topic))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer forger.Close()
-	forged := []*kgo.Record{kgo.StringRecord("null"), kgo.StringRecord("["), kgo.StringRecord(`{"sequence":1,"kind":"\u001b[2J"}`),
+	forged := []*kgo.Record{kgo.StringRecord("null"), kgo.StringRecord("["),
+		kgo.StringRecord(`{"sequence":1,"kind":"\u001b[2J"}`),
 		kgo.StringRecord(`{"sequence":2,"time":"2030-01-01T00:00:00+24:00"}`)}
 	last := n.Ledger().Read(time.Now(), ledger.ID{}, 1).Last
 	for sequence := range 500 {
-		forged = append(forged, kgo.StringRecord(fmt.Sprintf(`{"incarnation":%q,"sequence":%d}`, last.Incarnation, sequence)))
+		forged = append(forged, kgo.StringRecord(fmt.Sprintf(`{"incarnation":%q,"sequence":%d}`, last.Incarnation,
+			sequence)))
 	}
 	if err := forger.ProduceSync(t.Context(), forged...).FirstErr(); err != nil {
 		t.Fatal(err)
 	}
 	for _, format := range []string{"table", "json"} {
-		if r := runAt(addr, "", "events", "-n", "0", "-o", format); strings.Contains(r.out, "\x1b") || strings.Contains(r.err, "Marshal") || r.out == "" {
+		if r := runAt(addr, "", "events", "-n", "0", "-o", format); strings.Contains(r.out, "\x1b") ||
+			strings.Contains(r.err, "Marshal") || r.out == "" {
 			t.Errorf("%s: %q, %s", format, r.out, r.err)
 		}
 	}
@@ -156,7 +171,9 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	for _, reader := range []*admin.EventReader{follower, admin.NewEventReader(forger)} {
 		testutil.Until(t, "the true event", func() bool {
 			events, _ := reader.NextAvailable(t.Context())
-			return slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Topic == "orders" && e.Kind == ledger.Admin })
+			return slices.ContainsFunc(events, func(e *ledger.Event) bool {
+				return e.Topic == "orders" && e.Kind == ledger.Admin
+			})
 		})
 	}
 }
@@ -191,7 +208,8 @@ func startWithGroups(t *testing.T, set ...string) *node.Node {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := kadm.NewClient(c).CommitOffsets(t.Context(), "first", kadm.OffsetsFromRecords(kgo.Record{Topic: "t"})); err != nil {
+	if _, err := kadm.NewClient(c).CommitOffsets(t.Context(), "first",
+		kadm.OffsetsFromRecords(kgo.Record{Topic: "t"})); err != nil {
 		t.Fatal(err)
 	}
 	return n

@@ -80,9 +80,14 @@ func (e *env) showExplanation(x admin.Explanation, again bool) error {
 	if again {
 		e.printLine("")
 	}
-	e.printLine("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, display.Text(x.State), display.Text(x.Protocol), x.Coordinator, display.Plural(len(x.Members), "member"), display.Time(&x.At))
+	e.printLine("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, display.Text(x.State), display.Text(x.Protocol),
+		x.Coordinator, display.Plural(len(x.Members), "member"), display.Time(&x.At))
 	e.printLine("  %s", x.Verdict)
-	t := table{header: []string{"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN", "MEMBER", "FINDING"}}
+	t := table{
+		header: []string{
+			"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN", "MEMBER", "FINDING",
+		},
+	}
 	for _, p := range x.Partitions {
 		log, lagTime, left := "-", "-", "-"
 		if p.HighWatermark >= 0 {
@@ -98,7 +103,8 @@ func (e *env) showExplanation(x admin.Explanation, again bool) error {
 		if p.StableLag >= 0 && p.StableLag != p.Lag {
 			lag += fmt.Sprintf(" (%d stable)", p.StableLag)
 		}
-		t.add("  "+p.Topic, p.Partition, display.Number(p.CommittedOffset), display.Number(int64(p.CommittedEpoch)), log, lag, lagTime, left, display.Text(p.MemberID), p.Finding)
+		t.add("  "+p.Topic, p.Partition, display.Number(p.CommittedOffset), display.Number(int64(p.CommittedEpoch)),
+			log, lag, lagTime, left, display.Text(p.MemberID), p.Finding)
 	}
 	if len(x.Partitions) > 0 {
 		if err := e.show(nil, t); err != nil {
@@ -111,7 +117,8 @@ func (e *env) showExplanation(x admin.Explanation, again bool) error {
 		}
 		e.printLine("  %s-%d: %s", p.Topic, p.Partition, p.Verdict)
 		if p.LogStartTime != nil {
-			e.printLine("    the log has records from %s to %s", display.Time(p.LogStartTime), display.Time(p.LogEndTime))
+			e.printLine("    the log has records from %s to %s", display.Time(p.LogStartTime),
+				display.Time(p.LogEndTime))
 		}
 		if p.Advice != "" {
 			e.printLine("    -> %s", p.Advice)

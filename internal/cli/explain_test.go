@@ -35,7 +35,9 @@ func newIncident(t *testing.T) *incident {
 // commit commits an offset for partition 0.
 func (i *incident) commit(offset int64, epoch int32) {
 	i.t.Helper()
-	if err := i.adm.CommitAllOffsets(i.t.Context(), i.name, kadm.Offsets{i.name: {0: {Topic: i.name, At: offset, LeaderEpoch: epoch}}}); err != nil {
+	if err := i.adm.CommitAllOffsets(i.t.Context(), i.name, kadm.Offsets{
+		i.name: {0: {Topic: i.name, At: offset, LeaderEpoch: epoch}},
+	}); err != nil {
 		i.t.Fatal(err)
 	}
 }
@@ -64,7 +66,8 @@ func TestExplainFine(t *testing.T) {
 	i.explained(admin.FindingFine, "all is well", "[0, 10)", "it has no member")
 	ok(t, "more\n", "produce", i.name)
 	x := i.explained(admin.FindingUnassigned, "1 record behind", "start its consumers")
-	if p := x.Partitions[0]; p.Lag != 1 || p.LagTime == nil || p.UntilRetention == nil || p.NextTime == nil || p.CommittedEpoch < 0 || p.EpochEnd != 11 {
+	if p := x.Partitions[0]; p.Lag != 1 || p.LagTime == nil || p.UntilRetention == nil || p.NextTime == nil ||
+		p.CommittedEpoch < 0 || p.EpochEnd != 11 {
 		t.Errorf("%+v", p)
 	}
 	fails(t, 1, []string{"group", "explain", "g-nowhere"}, "no such group", "stele group list")
@@ -78,7 +81,9 @@ func TestExplainBelowLogStart(t *testing.T) {
 	if _, err := i.adm.DeleteRecords(t.Context(), kadm.Offsets{i.name: {0: {Topic: i.name, At: 8}}}); err != nil {
 		t.Fatal(err)
 	}
-	i.explained(admin.FindingBelowLogStart, "5 records from 3 to 7 were deleted before they were consumed: the log starts at 8", "earliest goes to 8, latest skips 2 records more")
+	i.explained(admin.FindingBelowLogStart,
+		"5 records from 3 to 7 were deleted before they were consumed: the log starts at 8",
+		"earliest goes to 8, latest skips 2 records more")
 }
 
 // A commit beyond the log end without an epoch has no known cause. An unknown epoch indicates a recreated topic.
@@ -92,7 +97,8 @@ func TestExplainBeyond(t *testing.T) {
 	i.commit(5, 77)
 	i.explained(admin.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "recreated")
 	i.commit(50, 0)
-	i.explained(admin.FindingTruncated, "the log differs from 10 on or below, 40 records before the commit", "resume at 10")
+	i.explained(admin.FindingTruncated, "the log differs from 10 on or below, 40 records before the commit",
+		"resume at 10")
 }
 
 // --watch repeats until it is interrupted, and then exits successfully.
@@ -103,7 +109,9 @@ func TestExplainWatch(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	looks := &countingWriter{want: fmt.Sprintf("%s  Empty", i.name), enough: 2, done: cancel}
-	if status := execute(ctx, []string{"group", "explain", i.name, "--watch", "--interval", "10ms", "-b", sharedNode(t)}, strings.NewReader(""), looks, looks); status != 0 {
+	if status := execute(ctx, []string{
+		"group", "explain", i.name, "--watch", "--interval", "10ms", "-b", sharedNode(t),
+	}, strings.NewReader(""), looks, looks); status != 0 {
 		t.Errorf("status %d: %s", status, looks.text)
 	}
 	fails(t, 2, []string{"group", "explain", i.name, "--watch", "--interval", "0s"}, "a positive duration")

@@ -49,7 +49,8 @@ func recordPrinter(format string) (func(io.Writer, *kgo.Record) error, error) {
 			i++
 			field, ok := fields[format[i]]
 			if !ok {
-				return nil, usagef("--format %q: %%%c is not a field; use %%k %%v %%h %%t %%p %%o %%e %%T %%%%", format, format[i])
+				return nil, usagef("--format %q: %%%c is not a field; use %%k %%v %%h %%t %%p %%o %%e %%T %%%%", format,
+					format[i])
 			}
 			pieces = append(pieces, field)
 		case format[i] == '\\' && i+1 < len(format) && strings.IndexByte("nt", format[i+1]) >= 0:
@@ -93,7 +94,10 @@ type jsonRecord struct {
 }
 
 func printJSON(w io.Writer, r *kgo.Record) error {
-	record := jsonRecord{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli()}
+	record := jsonRecord{
+		Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
+		Timestamp: r.Timestamp.UnixMilli(),
+	}
 	record.Key, record.KeyBase64 = display.JSONText(r.Key)
 	record.Value, record.ValueBase64 = display.JSONText(r.Value)
 	for _, h := range r.Headers {

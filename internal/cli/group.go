@@ -63,7 +63,9 @@ func newGroupList(e *env) *cobra.Command {
 }
 
 // groupStates are the states of every kind of group, as Kafka names them.
-var groupStates = []string{"Empty", "PreparingRebalance", "CompletingRebalance", "Stable", "Dead", "Assigning", "Reconciling", "NotReady"}
+var groupStates = []string{
+	"Empty", "PreparingRebalance", "CompletingRebalance", "Stable", "Dead", "Assigning", "Reconciling", "NotReady",
+}
 
 // parseGroupStates validates state names, ignoring case. A broker would return an empty list for an unknown state.
 func parseGroupStates(texts []string) ([]string, error) {
@@ -97,7 +99,8 @@ func newGroupDescribe(e *env) *cobra.Command {
 }
 
 func (e *env) showGroup(view admin.Group) error {
-	e.printLine("%s  %s  protocol %s  coordinator %d", view.Group, view.State, display.Text(view.Protocol), view.Coordinator)
+	e.printLine("%s  %s  protocol %s  coordinator %d", view.Group, view.State, display.Text(view.Protocol),
+		view.Coordinator)
 	if len(view.Members) > 0 {
 		t := table{header: []string{"  MEMBER", "INSTANCE", "CLIENT", "HOST", "ASSIGNED"}}
 		for _, m := range view.Members {
@@ -106,7 +109,8 @@ func (e *env) showGroup(view admin.Group) error {
 				assigned = append(assigned, fmt.Sprintf("%s:%s", topic, display.IDs(partitions)))
 			}
 			slices.Sort(assigned)
-			t.add("  "+m.MemberID, display.Text(m.InstanceID), m.ClientID, m.Host, display.Text(strings.Join(assigned, " ")))
+			t.add("  "+m.MemberID, display.Text(m.InstanceID), m.ClientID, m.Host,
+				display.Text(strings.Join(assigned, " ")))
 		}
 		if err := e.show(nil, t); err != nil {
 			return err
@@ -114,7 +118,8 @@ func (e *env) showGroup(view admin.Group) error {
 	}
 	t := table{header: []string{"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "HIGH WATERMARK", "LAG", "MEMBER"}}
 	for _, o := range view.Offsets {
-		t.add("  "+o.Topic, o.Partition, display.Number(o.CommittedOffset), display.Number(int64(o.CommittedEpoch)), display.Number(o.HighWatermark), display.Number(o.Lag), display.Text(o.MemberID))
+		t.add("  "+o.Topic, o.Partition, display.Number(o.CommittedOffset), display.Number(int64(o.CommittedEpoch)),
+			display.Number(o.HighWatermark), display.Number(o.Lag), display.Text(o.MemberID))
 	}
 	return e.show(nil, t)
 }
@@ -168,7 +173,9 @@ to the start and end of the log.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if to == "" || len(target.Topics) == 0 {
-				return usagef("group reset-offsets %s: required flags: --topic TOPIC --to earliest|latest|OFFSET|TIME|+n|-n", args[0])
+				return usagef(
+					"group reset-offsets %s: required flags: --topic TOPIC --to earliest|latest|OFFSET|TIME|+n|-n",
+					args[0])
 			}
 			var err error
 			if target.To, err = parsePosition(to, time.Now()); err != nil {
@@ -232,5 +239,6 @@ func parsePosition(text string, now time.Time) (admin.Position, error) {
 			return admin.Position{Kind: admin.FromTime, Value: at.UnixMilli()}, nil
 		}
 	}
-	return admin.Position{}, usagef("%q is not a position: use earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a negative duration such as -1h", text)
+	return admin.Position{},
+		usagef("%q is not a position: use earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a negative duration such as -1h", text)
 }

@@ -42,7 +42,9 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 	var errs bytes.Buffer
 	ended := make(chan int, 1)
 	go func() {
-		ended <- execute(ctx, []string{"consume", "t-interrupt", "-g", "g-interrupt", "-b", bootstrap}, strings.NewReader(""), out, &errs)
+		ended <- execute(ctx, []string{
+			"consume", "t-interrupt", "-g", "g-interrupt", "-b", bootstrap,
+		}, strings.NewReader(""), out, &errs)
 	}()
 	select {
 	case <-out.seen:
@@ -50,11 +52,14 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 		t.Fatal("the records did not come")
 	}
 	view := asJSON[[]admin.Group](t, "group", "describe", "g-interrupt")
-	if len(view) != 1 || view[0].State != "Stable" || len(view[0].Members) != 1 || len(view[0].Members[0].Assigned["t-interrupt"]) != 1 {
+	if len(view) != 1 || view[0].State != "Stable" || len(view[0].Members) != 1 ||
+		len(view[0].Members[0].Assigned["t-interrupt"]) != 1 {
 		t.Errorf("while it runs: %+v", view)
 	}
 	fails(t, 1, []string{"group", "delete", "g-interrupt"}, "NON_EMPTY_GROUP", "stop its consumers")
-	fails(t, 1, []string{"group", "reset-offsets", "g-interrupt", "-t", "t-interrupt", "--to", "earliest"}, "stop its consumers")
+	fails(t, 1, []string{
+		"group", "reset-offsets", "g-interrupt", "-t", "t-interrupt", "--to", "earliest",
+	}, "stop its consumers")
 	cancel()
 	if status := <-ended; status != 0 || errs.Len() > 0 {
 		t.Errorf("status %d, %q", status, errs.String())

@@ -43,11 +43,15 @@ func TestLogDumpAndVerify(t *testing.T) {
 	if r := local("log", "verify", dir); r.status != 0 || !strings.Contains(r.out, "every invariant holds") {
 		t.Errorf("%+v", r)
 	}
-	if r := local("log", "verify", filepath.Join(dir, "t-0"), "-o", "json"); r.status != 0 || !strings.Contains(r.out, `"problems": []`) {
+	if r := local("log", "verify", filepath.Join(dir, "t-0"), "-o", "json"); r.status != 0 ||
+		!strings.Contains(r.out, `"problems": []`) {
 		t.Errorf("%+v", r)
 	}
 	for path, words := range map[string][]string{
-		"t-0":                  {"batch 0-0 leader epoch 0", `key "k" value "v" header "h"="1"`, "leader epoch 0 starts at offset 0", "topic_id", "producer "},
+		"t-0": {
+			"batch 0-0 leader epoch 0", `key "k" value "v" header "h"="1"`, "leader epoch 0 starts at offset 0",
+			"topic_id", "producer ",
+		},
 		"__consumer_offsets-0": {"OffsetCommit", `"Topic":"t"`, "GroupMetadata"},
 		"__cluster_metadata-0": {"RegisterBrokerRecord", "TopicRecord", "LEADER_CHANGE", "SNAPSHOT_HEADER"},
 	} {
@@ -105,7 +109,8 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 	local := func(args ...string) result { return runAt("127.0.0.1:1", "", args...) }
 	const kafkas = "../../test/reference/testdata/kafka-4.4.0/datadir"
 	steles := t.TempDir()
-	n, err := startFor(t.Context(), steles, "offsets.topic.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1")
+	n, err := startFor(t.Context(), steles, "offsets.topic.num.partitions=1",
+		"metadata.log.max.record.bytes.between.snapshots=1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,13 +138,18 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 		damage     func([]byte) []byte
 		says       string
 	}{
-		{kafkas, "idempotent-0/00000000000000000021.snapshot", func(b []byte) []byte { // wrong last sequence with a valid checksum
+		// wrong last sequence with a valid checksum
+		{kafkas, "idempotent-0/00000000000000000021.snapshot", func(b []byte) []byte {
 			b[10+13]--
 			binary.BigEndian.PutUint32(b[2:], crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)))
 			return b
 		}, "sequence"},
 		{kafkas, "transactions-0/00000000000000000000.txnindex", cut(34), "is missing"},
-		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte { b[25]--; b[33]--; return b }, "no marker at the end"},
+		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte {
+			b[25]--
+			b[33]--
+			return b
+		}, "no marker at the end"},
 		{kafkas, "open-0/00000000000000000001.snapshot", func(b []byte) []byte {
 			for i := range 8 {
 				b[10+38+i] = 0xff
@@ -177,7 +187,8 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 		if err := os.WriteFile(path, c.damage(bytes.Clone(data)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if r := local("log", "verify", dir); r.status != 1 || !strings.Contains(r.out, path+":") || !strings.Contains(r.out, c.says) {
+		if r := local("log", "verify", dir); r.status != 1 || !strings.Contains(r.out, path+":") ||
+			!strings.Contains(r.out, c.says) {
 			t.Errorf("%s: status %d, no %q in\n%s", c.file, r.status, c.says, r.out)
 		}
 	}
@@ -188,10 +199,12 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 	}
 	// A partition missing from the metadata is a note, not a problem, even with a separate metadata directory.
 	elsewhere := t.TempDir()
-	if err := os.CopyFS(filepath.Join(elsewhere, "unknown-0"), os.DirFS(filepath.Join(kafkas, "codecs-0"))); err != nil {
+	if err := os.CopyFS(filepath.Join(elsewhere, "unknown-0"),
+		os.DirFS(filepath.Join(kafkas, "codecs-0"))); err != nil {
 		t.Fatal(err)
 	}
-	if r := local("log", "verify", elsewhere, steles); r.status != 0 || !strings.Contains(r.out, "note: "+filepath.Join(elsewhere, "unknown-0")+": the metadata has no topic unknown") {
+	if r := local("log", "verify", elsewhere, steles); r.status != 0 ||
+		!strings.Contains(r.out, "note: "+filepath.Join(elsewhere, "unknown-0")+": the metadata has no topic unknown") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -224,7 +237,10 @@ func TestLogDumpOfUnknownRecords(t *testing.T) {
 	if r.status != 0 {
 		t.Errorf("%+v", r)
 	}
-	for _, words := range []string{"unknown key type 99", "unknown version 7", "key of ConsumerGroupMetadata: malformed", "malformed record: InstanceID", `ShareGroupMemberMetadata {"key":{"groupId":"g","memberId":"m"}`} {
+	for _, words := range []string{
+		"unknown key type 99", "unknown version 7", "key of ConsumerGroupMetadata: malformed",
+		"malformed record: InstanceID", `ShareGroupMemberMetadata {"key":{"groupId":"g","memberId":"m"}`,
+	} {
 		if !strings.Contains(r.out, words) {
 			t.Errorf("no %q in\n%s", words, r.out)
 		}
@@ -235,7 +251,9 @@ func TestLogDumpOfUnknownRecords(t *testing.T) {
 func TestLogVerifyUnderLoad(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	n, err := startFor(t.Context(), dir, "log.segment.bytes=1048576", "metadata.log.max.record.bytes.between.snapshots=1", "log.retention.bytes=2000000", "log.retention.check.interval.ms=50", "log.initial.task.delay.ms=0", "file.delete.delay.ms=0")
+	n, err := startFor(t.Context(), dir, "log.segment.bytes=1048576",
+		"metadata.log.max.record.bytes.between.snapshots=1", "log.retention.bytes=2000000",
+		"log.retention.check.interval.ms=50", "log.initial.task.delay.ms=0", "file.delete.delay.ms=0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -243,7 +261,8 @@ func TestLogVerifyUnderLoad(t *testing.T) {
 	addr := n.Addr("PLAINTEXT").String()
 	ctx, cancel := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic("t"), kgo.UnknownTopicRetries(-1), kgo.AllowAutoTopicCreation())
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic("t"), kgo.UnknownTopicRetries(-1),
+		kgo.AllowAutoTopicCreation())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +276,8 @@ func TestLogVerifyUnderLoad(t *testing.T) {
 	defer writer.Wait()
 	defer cancel()
 	for range 4 {
-		if r := runAt("127.0.0.1:1", "", "log", "verify", dir); r.status != 0 || !strings.Contains(r.out, "in use by a running node") {
+		if r := runAt("127.0.0.1:1", "", "log", "verify", dir); r.status != 0 ||
+			!strings.Contains(r.out, "in use by a running node") {
 			t.Fatalf("%+v", r)
 		}
 	}

@@ -87,7 +87,8 @@ func (e *env) verify(ctx context.Context, dirs []string) error {
 		}
 	}
 	if len(view.Problems) > 0 {
-		return fmt.Errorf("log verify: %d problems in %d partitions of %s", len(view.Problems), view.Partitions, strings.Join(dirs, ", "))
+		return fmt.Errorf("log verify: %d problems in %d partitions of %s", len(view.Problems), view.Partitions,
+			strings.Join(dirs, ", "))
 	}
 	e.printLine("%s, every invariant holds", display.Plural(view.Partitions, "partition"))
 	return nil

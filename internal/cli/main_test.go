@@ -48,7 +48,8 @@ func sharedNode(t *testing.T) (bootstrap string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := startFor(t.Context(), dir, "http.listen=127.0.0.1:0", "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=2")
+	n, err := startFor(t.Context(), dir, "http.listen=127.0.0.1:0", "group.initial.rebalance.delay.ms=0",
+		"offsets.topic.num.partitions=2")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +69,10 @@ func stopShared() {
 
 // startFor starts a node on free ports and waits until it is ready.
 func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error) {
-	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: append([]string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen="}, set...)})
+	c, _, err := config.Parse(config.Sources{
+		DataDir: dir,
+		Set:     append([]string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen="}, set...),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +137,8 @@ func fails(t *testing.T, status int, args []string, words ...string) {
 func check(t *testing.T, r result, status int, args []string, words ...string) {
 	t.Helper()
 	if r.status != status || strings.Count(r.err, "\n") != 1 {
-		t.Errorf("stele %s: status %d instead of %d, standard error %q", strings.Join(args, " "), r.status, status, r.err)
+		t.Errorf("stele %s: status %d instead of %d, standard error %q", strings.Join(args, " "), r.status, status,
+			r.err)
 	}
 	for _, word := range words {
 		if !strings.Contains(r.err, word) {

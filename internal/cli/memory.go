@@ -44,7 +44,8 @@ func manageMemory(ctx context.Context) {
 			debug.SetMemoryLimit(min(max(memoryFloor, 2*m.live+64<<20), memoryLimit()/3*2))
 		}
 		now := time.Now()
-		if ignoreInterrupt := !last.IsZero() && m.allocated-before < quietBytes; ignoreInterrupt && m.wasteful() && now.Sub(given) >= releaseInterval {
+		if ignoreInterrupt := !last.IsZero() && m.allocated-before < quietBytes; ignoreInterrupt && m.wasteful() &&
+			now.Sub(given) >= releaseInterval {
 			debug.FreeOSMemory()
 			given = now
 		}
@@ -65,7 +66,8 @@ type memoryUse struct {
 }
 
 func (m *memoryUse) read() {
-	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/unused:bytes"},
+	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"},
+		{Name: "/memory/classes/heap/unused:bytes"},
 		{Name: "/memory/classes/heap/free:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(s)
 	value := func(i int) int64 { return int64(s[i].Value.Uint64()) }

@@ -12,9 +12,12 @@ func TestSystemMemoryLimitIsTheLowestThatApplies(t *testing.T) {
 		math.MaxInt64: {},
 		2048:          {"proc/meminfo": "MemTotal:     2 kB\nMemFree: 1 kB\n"},
 		100: {
-			"proc/self/cgroup": "0::/a/b\n", "sys/fs/cgroup/a/b/memory.max": "max\n", "sys/fs/cgroup/a/memory.max": "100\n",
+			"proc/self/cgroup": "0::/a/b\n", "sys/fs/cgroup/a/b/memory.max": "max\n",
+			"sys/fs/cgroup/a/memory.max": "100\n",
 		},
-		200: {"proc/self/cgroup": "4:memory:/docker/x\n1:cpu:/\n", "sys/fs/cgroup/memory/memory.limit_in_bytes": "200\n"},
+		200: {
+			"proc/self/cgroup": "4:memory:/docker/x\n1:cpu:/\n", "sys/fs/cgroup/memory/memory.limit_in_bytes": "200\n",
+		},
 	} {
 		root := fstest.MapFS{}
 		for name, text := range files {

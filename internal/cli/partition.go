@@ -41,17 +41,21 @@ replica lacks are lost, so use it only if the in-sync replicas will not return.`
 			case all == (len(args) > 0):
 				return usagef("partition elect: name partitions, such as orders-3, or give --all for all of them")
 			case all && unclean:
-				return usagef("partition elect --unclean: name the partitions whose records may be lost, such as orders-3")
+				return usagef(
+					"partition elect --unclean: name the partitions whose records may be lost, such as orders-3")
 			}
 			topics, err := partitionsByTopic(args)
 			if err != nil {
 				return err
 			}
-			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error { return e.elect(ctx, client, topics, unclean) })
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				return e.elect(ctx, client, topics, unclean)
+			})
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "all partitions that are not led by their preferred replica")
-	cmd.Flags().BoolVar(&unclean, "unclean", false, "allow an out-of-sync leader for leaderless partitions; records may be lost")
+	cmd.Flags().BoolVar(&unclean, "unclean", false,
+		"allow an out-of-sync leader for leaderless partitions; records may be lost")
 	return cmd
 }
 

@@ -35,10 +35,13 @@ Against Apache Kafka, only the epochs, offsets and first record times are availa
 			}
 			partition, err := strconv.ParseUint(args[1], 10, 31)
 			if err != nil {
-				return usagef("partition history: %s is not the number of a partition: write TOPIC PARTITION, such as orders 3", args[1])
+				return usagef(
+					"partition history: %s is not the number of a partition: write TOPIC PARTITION, such as orders 3",
+					args[1])
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				h, err := admin.DescribeHistory(ctx, client, kafka.TopicPartition{Topic: args[0], Partition: int32(partition)})
+				h, err := admin.DescribeHistory(ctx, client,
+					kafka.TopicPartition{Topic: args[0], Partition: int32(partition)})
 				if err != nil {
 					return err
 				}
@@ -50,7 +53,8 @@ Against Apache Kafka, only the epochs, offsets and first record times are availa
 }
 
 func (e *env) showHistory(h *admin.PartitionHistory) error {
-	e.printLine("%s-%d  leader %s  leader epoch %d  replicas %s  in sync %s", h.Topic, h.Partition, display.Number(int64(h.Leader)), h.LeaderEpoch, display.IDs(h.Replicas), display.IDs(h.ISR))
+	e.printLine("%s-%d  leader %s  leader epoch %d  replicas %s  in sync %s", h.Topic, h.Partition,
+		display.Number(int64(h.Leader)), h.LeaderEpoch, display.IDs(h.Replicas), display.IDs(h.ISR))
 	t := table{header: []string{"  EPOCH", "OFFSETS", "FIRST RECORD", "LEADER", "SINCE", "CAUSE"}}
 	for _, v := range h.Epochs {
 		offsets := "-"
@@ -60,7 +64,8 @@ func (e *env) showHistory(h *admin.PartitionHistory) error {
 		if v.Unclean {
 			v.Cause = "UNCLEAN: " + v.Cause
 		}
-		t.add(fmt.Sprint("  ", v.Epoch), offsets, display.Time(v.FirstRecord), display.Number(int64(v.Leader)), display.Time(v.Elected), display.Text(v.Cause))
+		t.add(fmt.Sprint("  ", v.Epoch), offsets, display.Time(v.FirstRecord), display.Number(int64(v.Leader)),
+			display.Time(v.Elected), display.Text(v.Cause))
 	}
 	if err := e.show(h, t); err != nil || e.output == "json" {
 		return err

@@ -58,17 +58,21 @@ func newProduce(e *env) *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVarP(&o.keySeparator, "key-separator", "k", "", "separator between key and value (default: the line is the value, the key is null)")
+	flags.StringVarP(&o.keySeparator, "key-separator", "k", "",
+		"separator between key and value (default: the line is the value, the key is null)")
 	flags.StringVar(&o.nullToken, "null", "", "text that represents a null key or value")
 	flags.StringArrayVarP(&o.headers, "header", "H", nil, "header name=value for every record; may be repeated")
 	flags.Int32VarP(&o.partition, "partition", "p", -1, "partition to write to (-1: chosen by key)")
 	flags.StringVarP(&o.compression, "compression", "z", "none", "none, gzip, snappy, lz4 or zstd")
 	flags.StringVarP(&o.acks, "acks", "a", "all", "required acknowledgements: all, 1 or 0")
-	flags.IntVar(&o.maxLine, "max-line-bytes", defaultMaxLine, "longest line accepted; the topic's max.message.bytes must allow it too")
+	flags.IntVar(&o.maxLine, "max-line-bytes", defaultMaxLine,
+		"longest line accepted; the topic's max.message.bytes must allow it too")
 	flags.StringVar(&o.file, "file", "", "read lines from this file instead of standard input")
 	flags.BoolVarP(&o.verbose, "verbose", "v", false, "print partition and offset of each record written")
-	_ = cmd.RegisterFlagCompletionFunc("compression", cobra.FixedCompletions([]string{"none", "gzip", "snappy", "lz4", "zstd"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("acks", cobra.FixedCompletions([]string{"all", "1", "0"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("compression",
+		cobra.FixedCompletions([]string{"none", "gzip", "snappy", "lz4", "zstd"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("acks",
+		cobra.FixedCompletions([]string{"all", "1", "0"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
@@ -84,11 +88,15 @@ func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, e
 		largest += len(h.Key) + len(h.Value) + 16
 	}
 	options := []kgo.Opt{
-		kgo.DefaultProduceTopic(o.topic), kgo.AllowAutoTopicCreation(), kgo.ProducerBatchMaxBytes(int32(max(batchBytes, min(largest, 100<<20)))),
-		kgo.MaxBufferedRecords(100_000), kgo.MaxBufferedBytes(256 << 20), kgo.ProducerLinger(0), kgo.MetadataMinAge(50 * time.Millisecond), kgo.RecordDeliveryTimeout(30 * time.Second), kgo.UnknownTopicRetries(-1),
+		kgo.DefaultProduceTopic(o.topic), kgo.AllowAutoTopicCreation(),
+		kgo.ProducerBatchMaxBytes(int32(max(batchBytes, min(largest, 100<<20)))),
+		kgo.MaxBufferedRecords(100_000), kgo.MaxBufferedBytes(256 << 20), kgo.ProducerLinger(0),
+		kgo.MetadataMinAge(50 * time.Millisecond), kgo.RecordDeliveryTimeout(30 * time.Second),
+		kgo.UnknownTopicRetries(-1),
 	}
 	codecs := map[string]kgo.CompressionCodec{
-		"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
+		"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(),
+		"lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
 	}
 	codec, ok := codecs[o.compression]
 	if !ok {
@@ -178,10 +186,14 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 
 	var result outcome
 	bar, finish := e.progress("produced")
-	stopReporting := e.reportStalls(ctx, client, o.topic, func() int64 { written, _, _ := result.get(); return written })
+	stopReporting := e.reportStalls(ctx, client, o.topic, func() int64 {
+		written, _, _ := result.get()
+		return written
+	})
 	scanner := bufio.NewScanner(in)
 	scanner.Buffer(make([]byte, 0, min(64<<10, o.maxLine+1)), o.maxLine+1) // +1 for the newline
-	var bad error                                                          // first invalid line; earlier lines are still written
+	// first invalid line; earlier lines are still written
+	var bad error
 	for line := int64(1); scanner.Scan(); line++ {
 		record := &kgo.Record{Headers: headers, Partition: o.partition}
 		if bad = o.fill(record, scanner.Text(), line); bad != nil {
@@ -211,12 +223,16 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 			first = fmt.Errorf("there is no partition %d; `stele topic describe %s` lists them", o.partition, o.topic)
 		}
 		if errors.Is(first, kgo.ErrRecordTimeout) {
-			first = fmt.Errorf("%w; `stele topic describe %s` shows partitions without a leader or with too few in sync", first, o.topic)
+			first = fmt.Errorf(
+				"%w; `stele topic describe %s` shows partitions without a leader or with too few in sync", first,
+				o.topic)
 		}
-		return d.Explain(admin.WrapError(fmt.Sprintf("produce to topic %s: %d records written, %d not", o.topic, written, lost), first))
+		return d.Explain(admin.WrapError(fmt.Sprintf("produce to topic %s: %d records written, %d not", o.topic,
+			written, lost), first))
 	}
 	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
-		bad = fmt.Errorf("a line is longer than %d bytes: raise --max-line-bytes (and the topic's max.message.bytes)", o.maxLine)
+		bad = fmt.Errorf("a line is longer than %d bytes: raise --max-line-bytes (and the topic's max.message.bytes)",
+			o.maxLine)
 	} else if err != nil {
 		bad = fmt.Errorf("reading %s: %w", source, err)
 	}

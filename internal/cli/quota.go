@@ -161,7 +161,9 @@ func quotaOps(settings, removals []string) ([]kadm.AlterClientQuotaOp, error) {
 	return ops, nil
 }
 
-func (e *env) setQuotas(ctx context.Context, adm *kadm.Client, of admin.QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool) error {
+func (e *env) setQuotas(
+	ctx context.Context, adm *kadm.Client, of admin.QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool,
+) error {
 	if err := admin.AlterQuotas(ctx, adm, of, ops, dryRun); err != nil {
 		return err
 	}

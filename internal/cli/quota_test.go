@@ -14,7 +14,9 @@ func TestQuotas(t *testing.T) {
 	ok(t, "", "quota", "set", "--user", "q-ann", "--client-id", "", "consumer_byte_rate=7")
 	ok(t, "", "quota", "set", "--ip", "10.9.8.7", "connection_creation_rate=20")
 	out := ok(t, "", "quota", "list", "--user", "q-ann")
-	for _, words := range []string{"ENTITY", "user=q-ann,client-id=<default>", "consumer_byte_rate", "1048576", "12.5"} {
+	for _, words := range []string{
+		"ENTITY", "user=q-ann,client-id=<default>", "consumer_byte_rate", "1048576", "12.5",
+	} {
 		if !strings.Contains(out, words) {
 			t.Errorf("%q is missing in %s", words, out)
 		}
@@ -29,14 +31,17 @@ func TestQuotas(t *testing.T) {
 	ok(t, "", "quota", "set", "--user", "q-ann", "producer_byte_rate=5", "--dry-run")
 	ok(t, "", "quota", "set", "--user", "q-ann", "--delete", "request_percentage")
 	for _, view := range asJSON[[]quotaView](t, "quota", "list", "--user", "q-ann") {
-		if _, pair := view.Entity["client-id"]; !pair && (len(view.Quotas) != 1 || view.Quotas["producer_byte_rate"] != 1048576) {
+		if _, pair := view.Entity["client-id"]; !pair &&
+			(len(view.Quotas) != 1 || view.Quotas["producer_byte_rate"] != 1048576) {
 			t.Errorf("%+v", view)
 		}
 	}
-	if r := run(t, "", "quota", "set", "--user", "q-bob", "producer_byte_rate=5"); r.status != 0 || !strings.Contains(r.err, "not enforced") {
+	if r := run(t, "", "quota", "set", "--user", "q-bob", "producer_byte_rate=5"); r.status != 0 ||
+		!strings.Contains(r.err, "not enforced") {
 		t.Errorf("%+v", r)
 	}
-	fails(t, 1, []string{"quota", "set", "--user", "q-ann", "speed=5"}, "quotas of user=q-ann", "Invalid configuration key speed")
+	fails(t, 1, []string{"quota", "set", "--user", "q-ann", "speed=5"}, "quotas of user=q-ann",
+		"Invalid configuration key speed")
 	fails(t, 2, []string{"quota", "set", "--user", "q-ann", "producer_byte_rate"}, "QUOTA=NUMBER")
 	fails(t, 2, []string{"quota", "set", "--user", "q-ann"}, "nothing to change")
 	fails(t, 2, []string{"quota", "set", "producer_byte_rate=5"}, "no entity")
@@ -56,7 +61,8 @@ func TestClusterLogDirs(t *testing.T) {
 		t.Errorf("%s", out)
 	}
 	views := asJSON[[]admin.LogDir](t, "cluster", "log-dirs")
-	if len(views) != 1 || views[0].Broker != 1 || views[0].Total <= views[0].Usable || views[0].Usable <= 0 || views[0].Size <= 0 {
+	if len(views) != 1 || views[0].Broker != 1 || views[0].Total <= views[0].Usable || views[0].Usable <= 0 ||
+		views[0].Size <= 0 {
 		t.Fatalf("%+v", views)
 	}
 	found := 0

@@ -30,8 +30,10 @@ Every command can be repeated safely.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newReassignPlanCommand(e), newReassignList(e),
-		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end", (*admin.Reassigner).Execute),
-		newReassignRun(e, "undo", "Restore the original replicas of every partition in a plan", (*admin.Reassigner).Undo),
+		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end",
+			(*admin.Reassigner).Execute),
+		newReassignRun(e, "undo", "Restore the original replicas of every partition in a plan",
+			(*admin.Reassigner).Undo),
 		newReassignStep(e, "pause", "Pause replication for a plan; execute resumes it",
 			"paused; the command that started it, execute or undo, resumes it", (*admin.Reassigner).Pause),
 		newReassignStep(e, "cancel", "Cancel the unfinished moves of a plan",
@@ -106,9 +108,11 @@ with the fewest replicas of its partition.`,
 	}
 	flags := cmd.Flags()
 	flags.Int32SliceVar(&goal.Drain, "drain", nil, "move all replicas off these `brokers`, comma separated")
-	flags.BoolVar(&goal.Balance, "balance", false, "even out the number of replicas and of preferred leaders on each broker")
+	flags.BoolVar(&goal.Balance, "balance", false,
+		"even out the number of replicas and of preferred leaders on each broker")
 	flags.IntVar(&goal.Factor, "replication-factor", 0, "give each partition this many replicas")
-	flags.StringVar(&from, "reassignment-json-file", "", "take the replicas from a `file` of kafka-reassign-partitions.sh")
+	flags.StringVar(&from, "reassignment-json-file", "",
+		"take the replicas from a `file` of kafka-reassign-partitions.sh")
 	flags.Var(&throttle, "throttle", "replication limit per broker in bytes per second, such as 50MB")
 	flags.StringVar(&save, "save", "", "write the plan to this new `file`, for execute")
 	return cmd
@@ -187,7 +191,8 @@ func newReassignStep(e *env, name, short, success string, step planStep) *cobra.
 					err = errors.Join(e.showMoves(*status), err)
 				}
 				if err == nil && r.NoWait {
-					e.printLine("started; run this again without --no-wait to wait for completion and remove the throttle")
+					e.printLine(
+						"started; run this again without --no-wait to wait for completion and remove the throttle")
 				} else if err == nil {
 					e.printLine("%s", success)
 				}
@@ -202,13 +207,14 @@ func newReassignRun(e *env, name, short string, step planStep) *cobra.Command {
 	var throttle admin.Rate
 	var noWait bool
 	var cmd *cobra.Command
-	cmd = newReassignStep(e, name, short, planDone, func(r *admin.Reassigner, ctx context.Context, l *admin.Layout, plan admin.Plan) (*admin.PlanStatus, error) {
-		if cmd.Flags().Changed("throttle") {
-			plan.Throttle = throttle
-		}
-		r.NoWait = noWait
-		return step(r, ctx, l, plan)
-	})
+	cmd = newReassignStep(e, name, short, planDone,
+		func(r *admin.Reassigner, ctx context.Context, l *admin.Layout, plan admin.Plan) (*admin.PlanStatus, error) {
+			if cmd.Flags().Changed("throttle") {
+				plan.Throttle = throttle
+			}
+			r.NoWait = noWait
+			return step(r, ctx, l, plan)
+		})
 	cmd.Flags().Var(&throttle, "throttle", "override the plan's throttle: bytes per second, such as 50MB, or off")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return when the moves have started")
 	return cmd
@@ -230,7 +236,8 @@ func readReassignPlan(path string) (admin.Plan, error) {
 func savePlan(p admin.Plan, path string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("%s exists, and may be needed to undo an earlier plan: remove it, or --save under another name", path)
+		return fmt.Errorf(
+			"%s exists, and may be needed to undo an earlier plan: remove it, or --save under another name", path)
 	}
 	if err != nil {
 		return fmt.Errorf("save the plan: %w", err)
@@ -244,7 +251,8 @@ func savePlan(p admin.Plan, path string) error {
 func (e *env) showMoves(v admin.PlanStatus) error {
 	t := table{header: []string{"PARTITION", "FROM", "TO", "SIZE", "TO COPY", "STATE"}}
 	for _, m := range v.Partitions {
-		t.add(m, display.IDs(m.Before), display.IDs(m.Replicas), display.Bytes(m.Size), display.Bytes(m.ToCopy), m.State)
+		t.add(m, display.IDs(m.Before), display.IDs(m.Replicas), display.Bytes(m.Size), display.Bytes(m.ToCopy),
+			m.State)
 	}
 	err := e.show(v, t)
 	for _, warning := range v.Warnings {
@@ -266,10 +274,12 @@ func (e *env) showPlan(v admin.PlanStatus) error {
 	t := table{header: []string{"BROKER", "REPLICAS", "LEADERS", "SIZE", "RECEIVES", "SENDS"}}
 	for _, b := range v.Brokers {
 		t.add(b.Broker, change(b.Before.Replicas, b.After.Replicas), change(b.Before.Leaders, b.After.Leaders),
-			change(display.Bytes(b.Before.Bytes), display.Bytes(b.After.Bytes)), display.Bytes(b.Receives), display.Bytes(b.Sends))
+			change(display.Bytes(b.Before.Bytes), display.Bytes(b.After.Bytes)), display.Bytes(b.Receives),
+			display.Bytes(b.Sends))
 	}
 	e.printLine("")
 	err := e.show(v, t)
-	e.printLine("\n%s to move, %s to copy; %s", display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy), v.Estimate())
+	e.printLine("\n%s to move, %s to copy; %s", display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy),
+		v.Estimate())
 	return err
 }

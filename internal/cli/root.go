@@ -117,8 +117,10 @@ Start a node, then use any Kafka client, or the commands below:
 		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	flags := root.PersistentFlags()
-	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"}, "comma-separated broker addresses (host:port)")
-	flags.StringVar(&e.commandConfig, "command-config", "", "properties file with client settings (bootstrap.servers, client.id, request.timeout.ms, ...)")
+	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"},
+		"comma-separated broker addresses (host:port)")
+	flags.StringVar(&e.commandConfig, "command-config", "",
+		"properties file with client settings (bootstrap.servers, client.id, request.timeout.ms, ...)")
 	flags.StringVarP(&e.output, "output", "o", "table", "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if e.output != "table" && e.output != "json" {
@@ -126,9 +128,11 @@ Start a node, then use any Kafka client, or the commands below:
 		}
 		return nil
 	}
-	_ = root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = root.RegisterFlagCompletionFunc("output",
+		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(
-		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e), newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e),
+		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e),
+		newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e),
 	)
 	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)
@@ -139,14 +143,16 @@ Start a node, then use any Kafka client, or the commands below:
 		for _, shell := range completion.Commands() {
 			shell.Example = map[string]string{
 				"bash": "  source <(stele completion bash)", "zsh": "  source <(stele completion zsh)",
-				"fish": "  stele completion fish | source", "powershell": "  stele completion powershell | Out-String | Invoke-Expression",
+				"fish":       "  stele completion fish | source",
+				"powershell": "  stele completion powershell | Out-String | Invoke-Expression",
 			}[shell.Name()]
 		}
 	}
 	e.addCompletions(root)
 	markUsage(root)
 	// Omit the usage line of commands that only group subcommands.
-	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
+	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}",
+		"{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
 	return root
 }
 

@@ -12,10 +12,19 @@ import (
 func TestUnsupportedSecurityIsRejected(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string][]string{
-		"SASL_SSL":   {"listeners=SASL_SSL://127.0.0.1:0,CONTROLLER://127.0.0.1:0"},
-		"EXTERNAL":   {"listeners=EXTERNAL://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "listener.security.protocol.map=EXTERNAL:SSL,CONTROLLER:PLAINTEXT"},
-		"CONTROLLER": {"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT"},
-		"authorizer": {"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"},
+		"SASL_SSL": {"listeners=SASL_SSL://127.0.0.1:0,CONTROLLER://127.0.0.1:0"},
+		"EXTERNAL": {
+			"listeners=EXTERNAL://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+			"listener.security.protocol.map=EXTERNAL:SSL,CONTROLLER:PLAINTEXT",
+		},
+		"CONTROLLER": {
+			"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT",
+		},
+		"authorizer": {
+			"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+			"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -25,7 +34,8 @@ func TestUnsupportedSecurityIsRejected(t *testing.T) {
 				args = append(args, "--set", s)
 			}
 			var out, errs bytes.Buffer
-			if code := Execute(args, strings.NewReader(""), &out, &errs); code == 0 || !strings.Contains(errs.String(), name) {
+			if code := Execute(args, strings.NewReader(""), &out, &errs); code == 0 ||
+				!strings.Contains(errs.String(), name) {
 				t.Errorf("status %d, standard error %q", code, errs.String())
 			}
 			if _, err := os.Stat(dir); !os.IsNotExist(err) {

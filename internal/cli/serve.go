@@ -48,13 +48,17 @@ Settings have Kafka's names. In order of precedence they come from --set, the en
 	o.nodeFlags(cmd)
 	flags.StringVar(&o.logFormat, "log-format", "text", "text or json")
 	flags.StringVar(&o.logLevel, "log-level", "info", "debug, info, warn or error")
-	_ = cmd.RegisterFlagCompletionFunc("log-format", cobra.FixedCompletions([]string{"text", "json"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("log-level", cobra.FixedCompletions([]string{"debug", "info", "warn", "error"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("log-format",
+		cobra.FixedCompletions([]string{"text", "json"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("log-level",
+		cobra.FixedCompletions([]string{"debug", "info", "warn", "error"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
 func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
-	sources := config.Sources{Set: o.set, Env: os.Environ(), FileName: o.configFile, DataDir: o.dataDir, ReadFile: os.ReadFile}
+	sources := config.Sources{
+		Set: o.set, Env: os.Environ(), FileName: o.configFile, DataDir: o.dataDir, ReadFile: os.ReadFile,
+	}
 	if o.configFile != "" {
 		text, err := os.ReadFile(o.configFile)
 		if err != nil {
@@ -66,9 +70,13 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	if err != nil {
 		return nil, warnings, usageError{err}
 	}
-	set := slices.ContainsFunc(o.set, func(s string) bool { return strings.HasPrefix(s, "log.dirs=") }) // a deliberate override
+	// a deliberate override
+	set := slices.ContainsFunc(o.set, func(s string) bool { return strings.HasPrefix(s, "log.dirs=") })
 	if dirs, _ := c.Given("log.dirs"); o.dirGiven && !set && dirs != o.dataDir {
-		warnings = append(warnings, config.Warning{Source: "--data-dir", Name: "log.dirs", Message: "ignored because log.dirs or log.dir is set; use --set log.dirs=" + o.dataDir + " to override it"})
+		warnings = append(warnings, config.Warning{
+			Source: "--data-dir", Name: "log.dirs",
+			Message: "ignored because log.dirs or log.dir is set; use --set log.dirs=" + o.dataDir + " to override it",
+		})
 	}
 	return c, warnings, nil
 }

@@ -22,7 +22,10 @@ func TestFailedStartReportsCause(t *testing.T) {
 	defer l.Close()
 	dir := filepath.Join(t.TempDir(), "data")
 	var out, errs bytes.Buffer
-	code := Execute([]string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://" + l.Addr().String() + ",CONTROLLER://127.0.0.1:0"}, strings.NewReader(""), &out, &errs)
+	code := Execute([]string{
+		"serve", "--data-dir", dir, "--set", "http.listen=", "--set",
+		"listeners=PLAINTEXT://" + l.Addr().String() + ",CONTROLLER://127.0.0.1:0",
+	}, strings.NewReader(""), &out, &errs)
 	if code != 1 || strings.Count(errs.String(), "\n") != 1 || !strings.Contains(errs.String(), l.Addr().String()) {
 		t.Errorf("status %d, standard error %q", code, errs.String())
 	}
@@ -35,20 +38,28 @@ func TestFailedStartReportsCause(t *testing.T) {
 func TestIgnoredDataDirWarns(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "server.properties")
-	for text, warned := range map[string]bool{"log.dirs=/elsewhere\n": true, "log.dir=/elsewhere\n": true, "num.partitions=2\n": false} {
+	for text, warned := range map[string]bool{
+		"log.dirs=/elsewhere\n": true, "log.dir=/elsewhere\n": true, "num.partitions=2\n": false,
+	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, warnings, err := serveOptions{configFile: file, dataDir: "/mine", dirGiven: true}.parse()
-		logged := slices.ContainsFunc(warnings, func(w config.Warning) bool { return w.Source == "--data-dir" && w.Name == "log.dirs" })
+		logged := slices.ContainsFunc(warnings, func(w config.Warning) bool {
+			return w.Source == "--data-dir" && w.Name == "log.dirs"
+		})
 		if err != nil || logged != warned {
 			t.Errorf("%q: %v %v", text, warnings, err)
 		}
 	}
-	if _, warnings, err := (serveOptions{configFile: file, dataDir: "./stele-data", set: []string{"log.dirs=/x"}}).parse(); err != nil || len(warnings) != 0 {
+	if _, warnings, err := (serveOptions{
+		configFile: file, dataDir: "./stele-data", set: []string{"log.dirs=/x"},
+	}).parse(); err != nil || len(warnings) != 0 {
 		t.Errorf("nobody asked for the default: %v %v", warnings, err)
 	}
-	if _, warnings, err := (serveOptions{dataDir: "/mine", dirGiven: true, set: []string{"log.dirs=/x"}}).parse(); err != nil || len(warnings) != 0 {
+	if _, warnings, err := (serveOptions{
+		dataDir: "/mine", dirGiven: true, set: []string{"log.dirs=/x"},
+	}).parse(); err != nil || len(warnings) != 0 {
 		t.Errorf("both stand side by side: %v %v", warnings, err)
 	}
 }

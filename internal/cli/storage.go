@@ -88,7 +88,8 @@ metadata.version. The cluster ID is cluster.id; if that is unset, a single voter
 				return err
 			}
 			if !metadata.Level(level).Supported() {
-				return usagef("--metadata-version %d: supported levels are %d to %d", level, metadata.LevelMin, metadata.LevelLatest)
+				return usagef("--metadata-version %d: supported levels are %d to %d", level, metadata.LevelMin,
+					metadata.LevelLatest)
 			}
 			formatted, cluster, err := node.Format(c, node.FormatOptions{
 				MetadataVersion: metadata.Level(level), IgnoreFormatted: again, Standalone: standalone,
@@ -109,8 +110,10 @@ metadata.version. The cluster ID is cluster.id; if that is unset, a single voter
 		},
 	}
 	o.nodeFlags(cmd)
-	cmd.Flags().IntVar(&level, "metadata-version", int(metadata.LevelLatest), "metadata.version level of the new cluster; single voter only")
-	cmd.Flags().BoolVar(&standalone, "standalone", false, "make this node the only initial voter of a dynamic quorum; use on one node only")
+	cmd.Flags().IntVar(&level, "metadata-version", int(metadata.LevelLatest),
+		"metadata.version level of the new cluster; single voter only")
+	cmd.Flags().BoolVar(&standalone, "standalone", false,
+		"make this node the only initial voter of a dynamic quorum; use on one node only")
 	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed if the directories are already formatted")
 	return cmd
 }

@@ -24,22 +24,28 @@ func offline(args ...string) result {
 func TestStorage(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
-	if r := offline("storage", "info", "-d", dir); r.status != 1 || !strings.Contains(r.err, "is not formatted: run `stele storage format`") {
+	if r := offline("storage", "info", "-d", dir); r.status != 1 ||
+		!strings.Contains(r.err, "is not formatted: run `stele storage format`") {
 		t.Errorf("%+v", r)
 	}
-	if r := offline("storage", "format", "-d", dir, "--set", "cluster.id=here", "-o", "json"); r.status != 0 || !strings.Contains(r.out, `"cluster": "here"`) || !strings.Contains(r.out, dir) {
+	if r := offline("storage", "format", "-d", dir, "--set", "cluster.id=here", "-o", "json"); r.status != 0 ||
+		!strings.Contains(r.out, `"cluster": "here"`) || !strings.Contains(r.out, dir) {
 		t.Errorf("%+v", r)
 	}
 	id := testutil.MetaProperties(t, dir).DirectoryID
-	if r := offline("storage", "info", "-d", dir); r.status != 0 || !strings.Contains(r.out, id.String()) || !strings.Contains(r.out, "controller") {
+	if r := offline("storage", "info", "-d", dir); r.status != 0 || !strings.Contains(r.out, id.String()) ||
+		!strings.Contains(r.out, "controller") {
 		t.Errorf("%+v", r)
 	}
-	for args, want := range map[string]string{"cluster.id=there": "belongs to another cluster", "node.id=4": "belongs to another node"} {
+	for args, want := range map[string]string{
+		"cluster.id=there": "belongs to another cluster", "node.id=4": "belongs to another node",
+	} {
 		if r := offline("storage", "info", "-d", dir, "--set", args); r.status != 1 || !strings.Contains(r.err, want) {
 			t.Errorf("%s: %+v", args, r)
 		}
 	}
-	if r := offline("storage", "format", "-d", dir); r.status != 1 || !strings.Contains(r.err, "it is formatted already") {
+	if r := offline("storage", "format", "-d", dir); r.status != 1 ||
+		!strings.Contains(r.err, "it is formatted already") {
 		t.Errorf("%+v", r)
 	}
 	if r := offline("storage", "format", "-d", dir, "--ignore-formatted"); r.status != 0 {
@@ -54,15 +60,21 @@ func TestStorage(t *testing.T) {
 		t.Errorf("the node started as %s of %s", testutil.MetaProperties(t, dir).DirectoryID, n.ClusterID())
 	}
 	fresh := filepath.Join(t.TempDir(), "data")
-	for _, args := range [][]string{{"--metadata-version", "6"}, {"--metadata-version", "34"}, {"--metadata-version", "30", "--set", "controller.quorum.voters=1@a:9093,2@b:9093", "--set", "cluster.id=c"}} {
-		if r := offline(append([]string{"storage", "format", "-d", fresh}, args...)...); r.status != 2 || !strings.Contains(r.err, "--metadata-version") {
+	for _, args := range [][]string{
+		{"--metadata-version", "6"}, {"--metadata-version", "34"},
+		{"--metadata-version", "30", "--set", "controller.quorum.voters=1@a:9093,2@b:9093", "--set", "cluster.id=c"},
+	} {
+		if r := offline(append([]string{"storage", "format", "-d", fresh}, args...)...); r.status != 2 ||
+			!strings.Contains(r.err, "--metadata-version") {
 			t.Errorf("%v: %+v", args, r)
 		}
 	}
-	if r := offline("storage", "format", "-d", fresh, "--set", "controller.quorum.voters=1@a:9093,2@b:9093", "--set", "cluster.id=c"); r.status != 0 {
+	if r := offline("storage", "format", "-d", fresh, "--set", "controller.quorum.voters=1@a:9093,2@b:9093", "--set",
+		"cluster.id=c"); r.status != 0 {
 		t.Errorf("%+v", r)
 	}
-	if r := offline("storage", "info", "-d", fresh); r.status != 0 || !strings.Contains(r.out, "waiting for the other voters") {
+	if r := offline("storage", "info", "-d", fresh); r.status != 0 ||
+		!strings.Contains(r.out, "waiting for the other voters") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -74,7 +86,10 @@ func TestM011_formatted_at_each_level(t *testing.T) {
 	for _, c := range []struct {
 		level                       int
 		register, partition, change int16
-	}{{7, 1, 0, 0}, {8, 2, 0, 0}, {14, 2, 0, 0}, {16, 2, 0, 0}, {17, 3, 1, 0}, {22, 3, 1, 0}, {23, 3, 2, 0}, {29, 3, 2, 0}, {30, 4, 2, 0}, {33, 4, 2, 0}} {
+	}{
+		{7, 1, 0, 0}, {8, 2, 0, 0}, {14, 2, 0, 0}, {16, 2, 0, 0}, {17, 3, 1, 0}, {22, 3, 1, 0}, {23, 3, 2, 0},
+		{29, 3, 2, 0}, {30, 4, 2, 0}, {33, 4, 2, 0},
+	} {
 		dir := filepath.Join(t.TempDir(), "data")
 		if r := offline("storage", "format", "-d", dir, "--metadata-version", fmt.Sprint(c.level)); r.status != 0 {
 			t.Fatalf("level %d: %+v", c.level, r)
@@ -91,13 +106,15 @@ func TestM011_formatted_at_each_level(t *testing.T) {
 		versions := map[string]int16{}
 		for _, one := range metadataRecords(t, dir) {
 			versions[metadata.RecordName(one.rec)] = one.version
-			if f, ok := one.rec.(*metadata.FeatureLevelRecord); ok && f.Name == metadata.FeatureMetadataVersion && int(f.FeatureLevel) != c.level {
+			if f, ok := one.rec.(*metadata.FeatureLevelRecord); ok && f.Name == metadata.FeatureMetadataVersion &&
+				int(f.FeatureLevel) != c.level {
 				t.Errorf("level %d: the log begins at %d", c.level, f.FeatureLevel)
 			}
 		}
 		_, topic := versions["TopicRecord"]
 		_, controller := versions["RegisterControllerRecord"]
-		if versions["RegisterBrokerRecord"] != c.register || versions["PartitionRecord"] != c.partition || versions["BrokerRegistrationChangeRecord"] != c.change || !topic || controller != (c.level >= 15) {
+		if versions["RegisterBrokerRecord"] != c.register || versions["PartitionRecord"] != c.partition ||
+			versions["BrokerRegistrationChangeRecord"] != c.change || !topic || controller != (c.level >= 15) {
 			t.Errorf("level %d: %v", c.level, versions)
 		}
 	}
@@ -180,13 +197,15 @@ func TestClusterFeatures(t *testing.T) {
 		{"upgrade metadata.version=x", 2, "write name=level"},
 		{"upgrade metadata.version=29 eligible.leader.replicas.version=1", 0, "upgraded metadata.version=29"},
 	} {
-		if r := runAt(addr, "", append([]string{"cluster", "features"}, strings.Fields(c.args)...)...); r.status != c.status || !strings.Contains(r.out+r.err, c.words) {
+		if r := runAt(addr, "", append([]string{"cluster", "features"},
+			strings.Fields(c.args)...)...); r.status != c.status || !strings.Contains(r.out+r.err, c.words) {
 			t.Errorf("%s: %+v", c.args, r)
 		}
 	}
 	shows("metadata.version", "29")
 	shows("eligible.leader.replicas.version", "1")
-	if r := runAt(addr, "", "cluster", "features", "downgrade", "eligible.leader.replicas.version=0", "metadata.version=25"); r.status != 0 {
+	if r := runAt(addr, "", "cluster", "features", "downgrade", "eligible.leader.replicas.version=0",
+		"metadata.version=25"); r.status != 0 {
 		t.Errorf("%+v", r)
 	}
 	shows("metadata.version", "25")
@@ -205,7 +224,8 @@ func TestPartitionElect(t *testing.T) {
 		t.Errorf("%s", out)
 	}
 	ok(t, "", "partition", "elect", "--all", "-o", "json")
-	fails(t, 1, []string{"partition", "elect", "t-elect-0", "t-elect-9"}, "elect a leader of t-elect-9", "UNKNOWN_TOPIC_OR_PARTITION")
+	fails(t, 1, []string{"partition", "elect", "t-elect-0", "t-elect-9"}, "elect a leader of t-elect-9",
+		"UNKNOWN_TOPIC_OR_PARTITION")
 	for _, args := range [][]string{{}, {"--all", "t-elect-0"}, {"--all", "--unclean"}, {"t"}, {"t-x"}, {"-1"}} {
 		if r := run(t, "", append([]string{"partition", "elect"}, args...)...); r.status != 2 {
 			t.Errorf("%v: %+v", args, r)

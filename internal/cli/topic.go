@@ -27,7 +27,8 @@ func newTopic(e *env) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newTopicCreate(e), newTopicList(e), newTopicDescribe(e), newTopicAlter(e), newTopicDelete(e), newTopicProducers(e))
+	cmd.AddCommand(newTopicCreate(e), newTopicList(e), newTopicDescribe(e), newTopicAlter(e), newTopicDelete(e),
+		newTopicProducers(e))
 	return cmd
 }
 
@@ -65,7 +66,8 @@ func newTopicCreate(e *env) *cobra.Command {
 		},
 	}
 	cmd.Flags().Int32VarP(&partitions, "partitions", "p", -1, "number of partitions (-1: the broker's num.partitions)")
-	cmd.Flags().Int16VarP(&factor, "replication-factor", "r", -1, "replicas per partition (-1: the broker's default.replication.factor)")
+	cmd.Flags().Int16VarP(&factor, "replication-factor", "r", -1,
+		"replicas per partition (-1: the broker's default.replication.factor)")
 	cmd.Flags().StringArrayVarP(&settings, "config", "c", nil, "topic configuration name=value; may be repeated")
 	cmd.Flags().BoolVar(&ifAbsent, "if-not-exists", false, "succeed if the topic already exists")
 	return cmd
@@ -94,7 +96,10 @@ func (e *env) created(results kadm.CreateTopicResponses, topics []string, ifAbse
 		case result.Err != nil:
 			errs = append(errs, admin.WrapError("create topic "+topic, result.Err, result.ErrMessage))
 		default:
-			made = append(made, createdTopic{Topic: topic, TopicID: admin.TopicIDText(result.ID), Partitions: result.NumPartitions, ReplicationFactor: result.ReplicationFactor})
+			made = append(made, createdTopic{
+				Topic: topic, TopicID: admin.TopicIDText(result.ID), Partitions: result.NumPartitions,
+				ReplicationFactor: result.ReplicationFactor,
+			})
 			t.add(topic, result.NumPartitions, result.ReplicationFactor, admin.TopicIDText(result.ID))
 		}
 	}
@@ -131,7 +136,9 @@ func newTopicList(e *env) *cobra.Command {
 					if topic.IsInternal && !internal {
 						continue
 					}
-					rows = append(rows, row{topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas(), topic.IsInternal})
+					rows = append(rows, row{
+						topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas(), topic.IsInternal,
+					})
 					t.add(topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas())
 				}
 				return e.show(rows, t)
@@ -168,13 +175,19 @@ func (e *env) showTopic(view admin.Topic) error {
 	for _, c := range view.Configs {
 		e.printLine("  %s=%s", c.Name, c.Value)
 	}
-	t := table{header: []string{"  PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE", "LOG START", "HIGH WATERMARK"}}
+	t := table{
+		header: []string{"  PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE", "LOG START", "HIGH WATERMARK"},
+	}
 	trouble := slices.ContainsFunc(view.Partitions, func(p admin.Partition) bool { return p.Error != "" })
 	if trouble {
 		t.header = append(t.header, "ERROR")
 	}
 	for _, p := range view.Partitions {
-		row := []any{fmt.Sprintf("  %d", p.Partition), display.Number(int64(p.Leader)), display.Number(int64(p.LeaderEpoch)), display.Text(display.IDs(p.Replicas)), display.Text(display.IDs(p.ISR)), display.Text(display.IDs(p.Offline)), display.Number(p.LogStartOffset), display.Number(p.HighWatermark)}
+		row := []any{
+			fmt.Sprintf("  %d", p.Partition), display.Number(int64(p.Leader)), display.Number(int64(p.LeaderEpoch)),
+			display.Text(display.IDs(p.Replicas)), display.Text(display.IDs(p.ISR)),
+			display.Text(display.IDs(p.Offline)), display.Number(p.LogStartOffset), display.Number(p.HighWatermark),
+		}
 		if trouble {
 			row = append(row, display.Text(p.Error))
 		}
@@ -199,7 +212,8 @@ func newTopicAlter(e *env) *cobra.Command {
 				return err
 			}
 			if partitions == 0 && len(changes) == 0 {
-				return usagef("topic alter %s: nothing to change: give --partitions, --config or --delete-config", topic)
+				return usagef("topic alter %s: nothing to change: give --partitions, --config or --delete-config",
+					topic)
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
 				if len(changes) > 0 {
@@ -248,7 +262,8 @@ func newTopicDelete(e *env) *cobra.Command {
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			for _, topic := range topics {
 				if content, internal := internalTopicContent[topic]; internal && !force {
-					return usagef("%s is an internal topic: deleting it destroys %s; pass --force to confirm", topic, content)
+					return usagef("%s is an internal topic: deleting it destroys %s; pass --force to confirm", topic,
+						content)
 				}
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {

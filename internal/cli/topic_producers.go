@@ -40,13 +40,18 @@ past the lowest one in a partition.`,
 
 func (e *env) showProducers(view admin.TopicProducers) error {
 	e.printLine("%s", view.Topic)
-	t := table{header: []string{"  PARTITION", "PRODUCER", "EPOCH", "LAST SEQUENCE", "LAST TIME", "COORDINATOR EPOCH", "OPEN FROM"}}
+	t := table{
+		header: []string{
+			"  PARTITION", "PRODUCER", "EPOCH", "LAST SEQUENCE", "LAST TIME", "COORDINATOR EPOCH", "OPEN FROM",
+		},
+	}
 	for _, p := range view.Producers {
 		last := "-"
 		if p.LastTimestamp >= 0 {
 			last = time.UnixMilli(p.LastTimestamp).Format(time.RFC3339)
 		}
-		t.add(fmt.Sprintf("  %d", p.Partition), p.ProducerID, p.Epoch, display.Number(int64(p.LastSequence)), last, display.Number(int64(p.CoordinatorEpoch)), display.Number(p.TxnStartOffset))
+		t.add(fmt.Sprintf("  %d", p.Partition), p.ProducerID, p.Epoch, display.Number(int64(p.LastSequence)), last,
+			display.Number(int64(p.CoordinatorEpoch)), display.Number(p.TxnStartOffset))
 	}
 	return e.show(nil, t)
 }

@@ -17,7 +17,8 @@ import (
 // transaction.
 func TestTopicProducers(t *testing.T) {
 	t.Parallel()
-	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1", "transaction.partition.verification.enable=false")
+	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1",
+		"transaction.partition.verification.enable=false")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +39,10 @@ func TestTopicProducers(t *testing.T) {
 	}
 	defer conn.Close()
 	for partition, transactional := range []bool{false, true} {
-		b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: int64(70 + partition), Epoch: 4, BaseSequence: 0}, Transactional: transactional})
+		b := record.NewBuilder(record.BuilderOptions{
+			Producer:      &record.Producer{ID: int64(70 + partition), Epoch: 4, BaseSequence: 0},
+			Transactional: transactional,
+		})
 		for range 3 {
 			if err := b.Append(1700000000000, nil, []byte("v"), nil); err != nil {
 				t.Fatal(err)
@@ -68,14 +72,16 @@ func TestTopicProducers(t *testing.T) {
 	if out := fields(must("topic", "producers", "made")); !strings.HasSuffix(out, "OPEN FROM "+first+" "+second) {
 		t.Errorf("%s", out)
 	}
-	if out := fields(must("topic", "producers", "made", "--open", "-p", "0,1")); strings.Contains(out, first) || !strings.HasSuffix(out, second) {
+	if out := fields(must("topic", "producers", "made", "--open", "-p", "0,1")); strings.Contains(out, first) ||
+		!strings.HasSuffix(out, second) {
 		t.Errorf("%s", out)
 	}
 	const want = `[ { "topic": "made", "producers": [ { "partition": 0, "producerId": 70, "epoch": 4, "lastSequence": 2, "lastTimestamp": 1700000000000, "coordinatorEpoch": -1, "transactionStartOffset": -1 } ] } ]`
 	if out := fields(must("topic", "producers", "made", "-p", "0", "--output", "json")); out != want {
 		t.Errorf("%s", out)
 	}
-	if out := fields(must("topic", "producers", "made", "-p", "2", "--output", "json")); out != `[ { "topic": "made", "producers": [] } ]` {
+	if out := fields(must("topic", "producers", "made", "-p", "2", "--output",
+		"json")); out != `[ { "topic": "made", "producers": [] } ]` {
 		t.Errorf("%s", out)
 	}
 	for _, args := range [][]string{{"topic", "producers", "nowhere"}, {"topic", "producers", "made", "-p", "3"}} {

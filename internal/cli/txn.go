@@ -102,7 +102,9 @@ and after a coordinator change until the client's next request.`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
-				return describeEach(e, ids, e.showTxn, func(id string) (admin.Transaction, error) { return a.Describe(ctx, id) })
+				return describeEach(e, ids, e.showTxn, func(id string) (admin.Transaction, error) {
+					return a.Describe(ctx, id)
+				})
 			})
 		},
 	}
@@ -150,16 +152,24 @@ with its producer and, if known, its client and host.`,
 				if !all {
 					rows = slices.DeleteFunc(rows, func(r admin.OpenTransaction) bool { return !r.Hanging })
 				}
-				t := table{header: []string{"TOPIC", "PARTITION", "FROM OFFSET", "PRODUCER", "EPOCH", "AGE", "TRANSACTIONAL ID", "STATE", "CLIENT", "HOST", "HANGING"}}
+				t := table{
+					header: []string{
+						"TOPIC", "PARTITION", "FROM OFFSET", "PRODUCER", "EPOCH", "AGE", "TRANSACTIONAL ID", "STATE",
+						"CLIENT", "HOST", "HANGING",
+					},
+				}
 				for _, r := range rows {
-					t.add(r.Topic, r.Partition, r.StartOffset, r.ProducerID, r.ProducerEpoch, display.Millis(r.AgeMs), display.Text(r.ID), display.Text(r.State), display.Text(r.ClientID), display.Text(r.ClientHost), r.Hanging)
+					t.add(r.Topic, r.Partition, r.StartOffset, r.ProducerID, r.ProducerEpoch, display.Millis(r.AgeMs),
+						display.Text(r.ID), display.Text(r.State), display.Text(r.ClientID), display.Text(r.ClientHost),
+						r.Hanging)
 				}
 				return e.show(rows, t)
 			})
 		},
 	}
 	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "only in this topic; may be repeated")
-	cmd.Flags().DurationVar(&atLeast, "older-than", admin.DefaultMaxTransactionTimeout, "minimum age of a hanging transaction; use the brokers' transaction.max.timeout.ms")
+	cmd.Flags().DurationVar(&atLeast, "older-than", admin.DefaultMaxTransactionTimeout,
+		"minimum age of a hanging transaction; use the brokers' transaction.max.timeout.ms")
 	cmd.Flags().BoolVar(&all, "all", false, "include open transactions that are not hanging")
 	return cmd
 }
@@ -183,13 +193,16 @@ it is less than 15 minutes old: a coordinator that is moving lists no transactio
 				return err
 			}
 			if producer < 0 {
-				return usagef("txn abort: --producer-id N is required; `stele txn find-hanging --all` lists the producers")
+				return usagef(
+					"txn abort: --producer-id N is required; `stele txn find-hanging --all` lists the producers")
 			}
 			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
-				if err := a.Abort(ctx, kafka.TopicPartition{Topic: args[0], Partition: partition}, producer, force); err != nil {
+				if err := a.Abort(ctx, kafka.TopicPartition{Topic: args[0], Partition: partition}, producer,
+					force); err != nil {
 					return err
 				}
-				return e.done("aborted", fmt.Sprintf("transaction of producer %d in %s-%d", producer, args[0], partition))
+				return e.done("aborted", fmt.Sprintf("transaction of producer %d in %s-%d", producer, args[0],
+					partition))
 			})
 		},
 	}
@@ -200,7 +213,8 @@ it is less than 15 minutes old: a coordinator that is moving lists no transactio
 
 func parsePartition(text string) (int32, error) {
 	var partition int32
-	if n, err := fmt.Sscanf(text, "%d", &partition); err != nil || n != 1 || partition < 0 || fmt.Sprint(partition) != text {
+	if n, err := fmt.Sscanf(text, "%d", &partition); err != nil || n != 1 || partition < 0 ||
+		fmt.Sprint(partition) != text {
 		return 0, usagef("%s: a partition must be a non-negative number", text)
 	}
 	return partition, nil

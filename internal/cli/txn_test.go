@@ -22,7 +22,8 @@ import (
 // hanging, and aborting it unblocks consumers. Aborting a tracked or recent one needs --force.
 func TestTxn(t *testing.T) {
 	t.Parallel()
-	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "transaction.partition.verification.enable=false")
+	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1",
+		"transaction.state.log.num.partitions=1", "transaction.partition.verification.enable=false")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +46,8 @@ func TestTxn(t *testing.T) {
 	run(0, "topic", "create", "made", "-p", "2")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID("billing"), kgo.ClientID("biller"), kgo.DefaultProduceTopic("made"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID("billing"), kgo.ClientID("biller"),
+		kgo.DefaultProduceTopic("made"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,17 +61,21 @@ func TestTxn(t *testing.T) {
 	hang(t, addr, "made", 1, 987654, time.UnixMilli(1700000000000))
 
 	var listed []admin.ListedTransaction
-	if show(&listed, "txn", "list", "--state", "ongoing"); len(listed) != 1 || listed[0].ID != "billing" || listed[0].State != "Ongoing" || listed[0].Coordinator != 1 {
+	if show(&listed, "txn", "list", "--state", "ongoing"); len(listed) != 1 || listed[0].ID != "billing" ||
+		listed[0].State != "Ongoing" || listed[0].Coordinator != 1 {
 		t.Errorf("%+v", listed)
 	}
-	for _, args := range [][]string{{"--state", "Empty"}, {"--longer-than", "1h"}, {"--pattern", "bill"}, {"--producer-id", "987654"}} {
+	for _, args := range [][]string{
+		{"--state", "Empty"}, {"--longer-than", "1h"}, {"--pattern", "bill"}, {"--producer-id", "987654"},
+	} {
 		if show(&listed, append([]string{"txn", "list"}, args...)...); len(listed) != 0 {
 			t.Errorf("%v: %+v", args, listed)
 		}
 	}
 	var described []admin.Transaction
 	show(&described, "txn", "describe", "billing")
-	if v := described[0]; v.State != "Ongoing" || v.ClientID != "biller" || !strings.HasPrefix(v.ClientHost, "/127.0.0.1") || v.AgeMs < 0 || fmt.Sprint(v.Partitions["made"]) != "[0]" {
+	if v := described[0]; v.State != "Ongoing" || v.ClientID != "biller" ||
+		!strings.HasPrefix(v.ClientHost, "/127.0.0.1") || v.AgeMs < 0 || fmt.Sprint(v.Partitions["made"]) != "[0]" {
 		t.Errorf("%+v", v)
 	}
 	if out := run(0, "txn", "describe", "billing"); !strings.Contains(out, "biller at /127.0.0.1") {
@@ -81,16 +87,20 @@ func TestTxn(t *testing.T) {
 
 	var held []admin.OpenTransaction
 	show(&held, "txn", "find-hanging", "--all", "--topic", "made")
-	if len(held) != 2 || held[0].Hanging || held[0].ID != "billing" || held[0].ClientID != "biller" || held[0].StartOffset != 0 || held[1].ID != "" || held[1].ProducerID != 987654 {
+	if len(held) != 2 || held[0].Hanging || held[0].ID != "billing" || held[0].ClientID != "biller" ||
+		held[0].StartOffset != 0 || held[1].ID != "" || held[1].ProducerID != 987654 {
 		t.Errorf("%+v", held)
 	}
-	if show(&held, "txn", "find-hanging", "--older-than", "1ms"); len(held) != 1 || !held[0].Hanging || held[0].Partition != 1 {
+	if show(&held, "txn", "find-hanging", "--older-than", "1ms"); len(held) != 1 || !held[0].Hanging ||
+		held[0].Partition != 1 {
 		t.Errorf("%+v", held)
 	}
-	if out := run(0, "txn", "find-hanging", "--all"); !strings.Contains(out, "HANGING") || !strings.Contains(out, "biller") {
+	if out := run(0, "txn", "find-hanging", "--all"); !strings.Contains(out, "HANGING") ||
+		!strings.Contains(out, "biller") {
 		t.Error(out)
 	}
-	if out := run(1, "txn", "abort", "made", "0", "--producer-id", fmt.Sprint(described[0].ProducerID)); !strings.Contains(out, "biller") || !strings.Contains(out, "--force") {
+	if out := run(1, "txn", "abort", "made", "0", "--producer-id",
+		fmt.Sprint(described[0].ProducerID)); !strings.Contains(out, "biller") || !strings.Contains(out, "--force") {
 		t.Error(out)
 	}
 	run(1, "txn", "abort", "made", "1", "--producer-id", "1")
@@ -104,7 +114,8 @@ func TestTxn(t *testing.T) {
 		t.Error(err)
 	}
 	hang(t, addr, "made", 1, 987655, time.Now())
-	if out := run(1, "txn", "abort", "made", "1", "--producer-id", "987655"); !strings.Contains(out, "15m0s") || !strings.Contains(out, "--force") {
+	if out := run(1, "txn", "abort", "made", "1", "--producer-id", "987655"); !strings.Contains(out, "15m0s") ||
+		!strings.Contains(out, "--force") {
 		t.Error(out)
 	}
 	run(0, "txn", "abort", "made", "1", "--producer-id", "987655", "--force")
@@ -118,7 +129,9 @@ func hang(t *testing.T, addr, topic string, partition int32, producer int64, at 
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: producer, Epoch: 4, BaseSequence: 0}, Transactional: true})
+	b := record.NewBuilder(record.BuilderOptions{
+		Producer: &record.Producer{ID: producer, Epoch: 4, BaseSequence: 0}, Transactional: true,
+	})
 	if err := b.Append(at.UnixMilli(), nil, []byte("v"), nil); err != nil {
 		t.Fatal(err)
 	}

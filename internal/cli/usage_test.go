@@ -16,11 +16,13 @@ import (
 func TestHelpIsAccurate(t *testing.T) {
 	t.Parallel()
 	for _, group := range []string{"topic", "group", "config", "quota", "cluster", "log"} {
-		if r := runAt("127.0.0.1:1", "", group); r.status != 0 || strings.Contains(r.out, "stele "+group+" [flags]") || !strings.Contains(r.out, "stele "+group+" [command]") {
+		if r := runAt("127.0.0.1:1", "", group); r.status != 0 || strings.Contains(r.out, "stele "+group+" [flags]") ||
+			!strings.Contains(r.out, "stele "+group+" [command]") {
 			t.Errorf("%+v", r)
 		}
 	}
-	if r := runAt("127.0.0.1:1", "", "consume", "--help"); !strings.Contains(r.out, "with --stop-at-end: earliest") || !strings.Contains(r.out, "stele consume TOPIC... [flags]") {
+	if r := runAt("127.0.0.1:1", "", "consume", "--help"); !strings.Contains(r.out, "with --stop-at-end: earliest") ||
+		!strings.Contains(r.out, "stele consume TOPIC... [flags]") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -29,7 +31,8 @@ func TestHelpIsAccurate(t *testing.T) {
 func TestNoListenerForClients(t *testing.T) {
 	t.Parallel()
 	sharedNode(t)
-	check(t, runAt(shared.http, "", "topic", "list"), 1, []string{"topic", "list"}, shared.http, "does not speak Kafka's protocol")
+	check(t, runAt(shared.http, "", "topic", "list"), 1, []string{"topic", "list"}, shared.http,
+		"does not speak Kafka's protocol")
 
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -50,7 +53,8 @@ func TestNoListenerForClients(t *testing.T) {
 	r := runAt(mute.Addr().String(), "", "topic", "list")
 	mute.Close()
 	<-done
-	check(t, r, 1, []string{"topic", "list"}, "closed the connection at the first request", "may not be a client listener")
+	check(t, r, 1, []string{"topic", "list"}, "closed the connection at the first request",
+		"may not be a client listener")
 }
 
 // Lines above the default batch size are accepted if the flag and the topic allow them. Otherwise the error names the
@@ -64,25 +68,33 @@ func TestLargeLines(t *testing.T) {
 	if out := ok(t, "", "consume", "t-large", "-e"); out != line+"\n" {
 		t.Errorf("%d bytes came back", len(out))
 	}
-	check(t, run(t, strings.Repeat("x", 5_000_000), "produce", "t-large", "--max-line-bytes", "5000000"), 1, []string{"produce"}, "MESSAGE_TOO_LARGE", "max.message.bytes is lower")
-	check(t, run(t, line+"y", "produce", "t-large", "--max-line-bytes", "3000000"), 1, []string{"produce"}, "longer than 3000000 bytes")
+	check(t, run(t, strings.Repeat("x", 5_000_000), "produce", "t-large", "--max-line-bytes", "5000000"), 1,
+		[]string{"produce"}, "MESSAGE_TOO_LARGE", "max.message.bytes is lower")
+	check(t, run(t, line+"y", "produce", "t-large", "--max-line-bytes", "3000000"), 1, []string{"produce"},
+		"longer than 3000000 bytes")
 }
 
 // A line that cannot be read ends the command; those before it are written, and counted.
 func TestWrittenBeforeABadLine(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-bad")
-	check(t, run(t, "a:1\nb:2\nc\nd:4\n", "produce", "t-bad", "-k", ":"), 1, []string{"produce"}, "2 records written, then: line 3 has no key separator")
-	check(t, run(t, "c\n"+strings.Repeat("x", 100), "produce", "t-bad", "--max-line-bytes", "10"), 1, []string{"produce"}, "1 records written, then: a line is longer than 10 bytes")
+	check(t, run(t, "a:1\nb:2\nc\nd:4\n", "produce", "t-bad", "-k", ":"), 1, []string{"produce"},
+		"2 records written, then: line 3 has no key separator")
+	check(t, run(t, "c\n"+strings.Repeat("x", 100), "produce", "t-bad", "--max-line-bytes", "10"), 1,
+		[]string{"produce"}, "1 records written, then: a line is longer than 10 bytes")
 	if out := ok(t, "", "consume", "t-bad", "-e"); out != "1\n2\nc\n" {
 		t.Errorf("%q", out)
 	}
-	check(t, run(t, "x\n", "produce", "t-bad", "-p", "9"), 1, []string{"produce"}, "there is no partition 9", "stele topic describe t-bad")
-	if out := ok(t, "v\n", "produce", "t-bad", "-v", "-o", "json"); out != `{"topic":"t-bad","partition":0,"offset":3}`+"\n" {
+	check(t, run(t, "x\n", "produce", "t-bad", "-p", "9"), 1, []string{"produce"}, "there is no partition 9",
+		"stele topic describe t-bad")
+	if out := ok(t, "v\n", "produce", "t-bad", "-v", "-o", "json"); out != `{"topic":"t-bad","partition":0,"offset":3}`+
+		"\n" {
 		t.Errorf("%q", out)
 	}
 	// With acks=0 the offset is unknown.
-	if out := ok(t, "v\n", "produce", "t-bad", "-v", "-a", "0") + ok(t, "v\n", "produce", "t-bad", "-v", "-a", "0", "-o", "json"); out != "t-bad-0 offset -\n"+`{"topic":"t-bad","partition":0,"offset":null}`+"\n" {
+	if out := ok(t, "v\n", "produce", "t-bad", "-v", "-a", "0") +
+		ok(t, "v\n", "produce", "t-bad", "-v", "-a", "0", "-o", "json"); out != "t-bad-0 offset -\n"+
+		`{"topic":"t-bad","partition":0,"offset":null}`+"\n" {
 		t.Errorf("%q", out)
 	}
 }
@@ -92,7 +104,8 @@ func TestFromBeyondTheEnd(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-beyond")
 	ok(t, "1\n2\n", "produce", "t-beyond")
-	if r := run(t, "", "consume", "t-beyond", "-e", "--from", "99"); r.status != 0 || r.out != "" || r.err != "note: --from 99 is beyond the end: the next offset to be written is 2\n" {
+	if r := run(t, "", "consume", "t-beyond", "-e", "--from", "99"); r.status != 0 || r.out != "" ||
+		r.err != "note: --from 99 is beyond the end: the next offset to be written is 2\n" {
 		t.Errorf("%+v", r)
 	}
 	if r := run(t, "", "consume", "t-beyond", "-e", "--from", "2"); r.status != 0 || r.err != "" {
@@ -105,13 +118,17 @@ func TestNamesThatDoNotExist(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-names")
 	ok(t, "1\n2\n", "produce", "t-names")
-	fails(t, 1, []string{"config", "get", "--broker", "77"}, "broker 77: there is no such broker", "stele cluster describe")
-	fails(t, 1, []string{"config", "set", "--topic", "t-names", "--delete", "retention"}, "no setting is called retention", "stele config get --topic t-names --all")
+	fails(t, 1, []string{"config", "get", "--broker", "77"}, "broker 77: there is no such broker",
+		"stele cluster describe")
+	fails(t, 1, []string{
+		"config", "set", "--topic", "t-names", "--delete", "retention",
+	}, "no setting is called retention", "stele config get --topic t-names --all")
 	r := run(t, "", "config", "get", "--topic", "t-nowhere")
 	if strings.Count(r.err, "UNKNOWN_TOPIC_OR_PARTITION") != 1 {
 		t.Errorf("%+v", r)
 	}
-	if out := ok(t, "", "config", "set", "--topic", "t-names", "--dry-run", "retention.ms=5"); !strings.Contains(out, "the change of topic t-names is valid; nothing was changed") {
+	if out := ok(t, "", "config", "set", "--topic", "t-names", "--dry-run", "retention.ms=5"); !strings.Contains(out,
+		"the change of topic t-names is valid; nothing was changed") {
 		t.Errorf("%s", out)
 	}
 	reset := []string{"group", "reset-offsets", "t-names", "--topic", "t-names", "--to", "9"}
@@ -119,7 +136,8 @@ func TestNamesThatDoNotExist(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	// An offset clamped to the log end gets that offset's epoch.
-	if r := run(t, "", append(reset, "--execute")...); r.status != 0 || !strings.Contains(r.err, "it was created") || !strings.Contains(r.out, "-     2   0") {
+	if r := run(t, "", append(reset, "--execute")...); r.status != 0 || !strings.Contains(r.err, "it was created") ||
+		!strings.Contains(r.out, "-     2   0") {
 		t.Errorf("%+v", r)
 	}
 	if r := run(t, "", reset...); r.status != 0 || r.err != "" {
@@ -137,11 +155,13 @@ func TestLogOfARunningNode(t *testing.T) {
 	ok(t, "1\n", "produce", "t-running")
 	partition := filepath.Join(shared.dir, "t-running-0")
 	for _, dir := range []string{shared.dir, partition} {
-		if out := ok(t, "", "log", "verify", dir); !strings.Contains(out, shared.dir+" is in use by a running node") || !strings.Contains(out, "every invariant holds") {
+		if out := ok(t, "", "log", "verify", dir); !strings.Contains(out, shared.dir+" is in use by a running node") ||
+			!strings.Contains(out, "every invariant holds") {
 			t.Errorf("%s", out)
 		}
 	}
-	if out := ok(t, "", "log", "dump", shared.dir); !strings.Contains(out, "cluster ") || !strings.Contains(out, partition) {
+	if out := ok(t, "", "log", "dump", shared.dir); !strings.Contains(out, "cluster ") ||
+		!strings.Contains(out, partition) {
 		t.Errorf("%s", out)
 	}
 	if out := ok(t, "", "log", "dump", "-r", partition); !strings.Contains(out, `value "1"`) {
@@ -154,7 +174,8 @@ func TestTopicDescribeIsPlain(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-plain")
 	ok(t, "", "topic", "create", "t-plain")
-	if out := ok(t, "", "topic", "describe", "t-plain", "-o", "json"); strings.Contains(out, "null") || !strings.Contains(out, `"offlineReplicas": []`) {
+	if out := ok(t, "", "topic", "describe", "t-plain", "-o", "json"); strings.Contains(out, "null") ||
+		!strings.Contains(out, `"offlineReplicas": []`) {
 		t.Errorf("%s", out)
 	}
 	if out := ok(t, "", "topic", "describe", "t-plain"); strings.Contains(out, "ERROR") {
@@ -179,7 +200,8 @@ func TestAssignedWithoutCommit(t *testing.T) {
 	fresh(t, "t-uncommitted", "g-uncommitted")
 	ok(t, "", "topic", "create", "t-uncommitted", "-p", "2")
 	ok(t, lines(3), "produce", "t-uncommitted", "-p", "0")
-	client, err := kgo.NewClient(kgo.SeedBrokers(shared.addr), kgo.ConsumerGroup("g-uncommitted"), kgo.ConsumeTopics("t-uncommitted"), kgo.DisableAutoCommit())
+	client, err := kgo.NewClient(kgo.SeedBrokers(shared.addr), kgo.ConsumerGroup("g-uncommitted"),
+		kgo.ConsumeTopics("t-uncommitted"), kgo.DisableAutoCommit())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,7 +212,8 @@ func TestAssignedWithoutCommit(t *testing.T) {
 		t.Fatalf("%+v", view)
 	}
 	for p, o := range view[0].Offsets {
-		if o.Partition != int32(p) || o.CommittedOffset != -1 || o.CommittedEpoch != -1 || o.Lag != -1 || o.HighWatermark != int64(3-3*p) || o.MemberID == "" {
+		if o.Partition != int32(p) || o.CommittedOffset != -1 || o.CommittedEpoch != -1 || o.Lag != -1 ||
+			o.HighWatermark != int64(3-3*p) || o.MemberID == "" {
 			t.Errorf("%+v", o)
 		}
 	}
@@ -199,7 +222,9 @@ func TestAssignedWithoutCommit(t *testing.T) {
 func TestDeletingAnInternalTopicNeedsConfirmation(t *testing.T) {
 	t.Parallel()
 	var errs strings.Builder
-	code := execute(t.Context(), []string{"topic", "delete", "orders", "__consumer_offsets", "-b", "127.0.0.1:1"}, nil, io.Discard, &errs)
+	code := execute(t.Context(), []string{
+		"topic", "delete", "orders", "__consumer_offsets", "-b", "127.0.0.1:1",
+	}, nil, io.Discard, &errs)
 	if code != exitUsage || !strings.Contains(errs.String(), "--force") {
 		t.Errorf("status %d, standard error %q", code, errs.String())
 	}

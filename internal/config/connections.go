@@ -63,7 +63,9 @@ func parseAddressLimits(text string) (map[string]int, bool) {
 func (l Layers) CheckDynamicRules() error {
 	values := l.EffectiveBroker()
 	if limits := l.ConnectionLimits(); limits.PerIP == 0 && len(limits.ByIP) == 0 {
-		return &CrossError{"max.connections.per.ip", "0", "no client could connect; set max.connections.per.ip.overrides"}
+		return &CrossError{
+			"max.connections.per.ip", "0", "no client could connect; set max.connections.per.ip.overrides",
+		}
 	}
 	const minLag, maxLag = "log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"
 	if values.Long(minLag) > values.Long(maxLag) {

@@ -35,7 +35,9 @@ const (
 	Password    Type = 9
 )
 
-var typeNames = [...]string{"unknown", "boolean", "string", "int", "short", "long", "double", "list", "class", "password"}
+var typeNames = [...]string{
+	"unknown", "boolean", "string", "int", "short", "long", "double", "list", "class", "password",
+}
 
 func (t Type) String() string {
 	if t < 0 || int(t) >= len(typeNames) {

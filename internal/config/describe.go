@@ -203,7 +203,10 @@ func (l Layers) DescribeBroker() []Entry {
 		if _, set := l.lookup(d.Name); d.Internal && !set {
 			continue
 		}
-		e := Entry{Name: d.Name, Source: Default, ReadOnly: d.Scope == ReadOnly, Sensitive: d.Sensitive(), Type: d.Type, Doc: d.Doc}
+		e := Entry{
+			Name: d.Name, Source: Default, ReadOnly: d.Scope == ReadOnly, Sensitive: d.Sensitive(), Type: d.Type,
+			Doc: d.Doc,
+		}
 		e.Synonyms = l.synonyms(append([]string{d.Name}, alternateNames(d)...), d.Sensitive())
 		if len(e.Synonyms) > 0 {
 			e.Source = e.Synonyms[0].Source

@@ -34,12 +34,26 @@ func TestB105_topic_values_report_their_source(t *testing.T) {
 		name, value            string
 		synonyms               []source
 	}{
-		{name: "retention.ms", value: "3600000", synonyms: []source{{"log.retention.hours", "1", StaticBroker}, {"log.retention.hours", "168", Default}}},
+		{
+			name: "retention.ms", value: "3600000",
+			synonyms: []source{{"log.retention.hours", "1", StaticBroker}, {"log.retention.hours", "168", Default}},
+		},
 		{cluster: map[string]string{"log.retention.ms": "7"}, name: "retention.ms", value: "7",
-			synonyms: []source{{"log.retention.ms", "7", DynamicDefaultBroker}, {"log.retention.hours", "1", StaticBroker}, {"log.retention.hours", "168", Default}}},
-		{topic: map[string]string{"retention.ms": "5"}, broker: map[string]string{"log.retention.ms": "6"}, cluster: map[string]string{"log.retention.ms": "7"}, name: "retention.ms", value: "5",
-			synonyms: []source{{"retention.ms", "5", DynamicTopic}, {"log.retention.ms", "6", DynamicBroker}, {"log.retention.ms", "7", DynamicDefaultBroker}, {"log.retention.hours", "1", StaticBroker}, {"log.retention.hours", "168", Default}}},
-		{name: "min.insync.replicas", value: "2", synonyms: []source{{"min.insync.replicas", "2", StaticBroker}, {"min.insync.replicas", "1", Default}}},
+			synonyms: []source{
+				{"log.retention.ms", "7", DynamicDefaultBroker}, {"log.retention.hours", "1", StaticBroker},
+				{"log.retention.hours", "168", Default},
+			}},
+		{topic: map[string]string{"retention.ms": "5"}, broker: map[string]string{"log.retention.ms": "6"},
+			cluster: map[string]string{"log.retention.ms": "7"}, name: "retention.ms", value: "5",
+			synonyms: []source{
+				{"retention.ms", "5", DynamicTopic}, {"log.retention.ms", "6", DynamicBroker},
+				{"log.retention.ms", "7", DynamicDefaultBroker}, {"log.retention.hours", "1", StaticBroker},
+				{"log.retention.hours", "168", Default},
+			}},
+		{
+			name: "min.insync.replicas", value: "2",
+			synonyms: []source{{"min.insync.replicas", "2", StaticBroker}, {"min.insync.replicas", "1", Default}},
+		},
 		{name: "cleanup.policy", value: "delete", synonyms: []source{{"log.cleanup.policy", "delete", Default}}},
 		{name: "remote.storage.enable", value: "false"},
 	} {
@@ -54,7 +68,8 @@ func TestB105_topic_values_report_their_source(t *testing.T) {
 			wantSource = c.synonyms[0].from
 		}
 		if *e.Value != c.value || e.Source != wantSource || !reflect.DeepEqual(got, c.synonyms) {
-			t.Errorf("%s: value %s source %d synonyms %v, want %s %v", c.name, *e.Value, e.Source, got, c.value, c.synonyms)
+			t.Errorf("%s: value %s source %d synonyms %v, want %s %v", c.name, *e.Value, e.Source, got, c.value,
+				c.synonyms)
 		}
 		if text := layers.Topic(c.topic).String(c.name); text != c.value {
 			t.Errorf("%s: effective %s, want %s", c.name, text, c.value)
@@ -69,11 +84,14 @@ func TestB107_broker_listing_hides_secrets_only(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	entries := Layers{Static: static, Cluster: map[string]string{"follower.replication.throttled.rate": "9"}}.DescribeBroker()
+	entries := Layers{
+		Static: static, Cluster: map[string]string{"follower.replication.throttled.rate": "9"},
+	}.DescribeBroker()
 	if e := entry(t, entries, "ssl.key.password"); e.Value != nil || !e.Sensitive || e.Source != StaticBroker {
 		t.Errorf("%+v", e)
 	}
-	if e := entry(t, entries, "follower.replication.throttled.rate"); *e.Value != "9" || e.Sensitive || e.ReadOnly || e.Source != DynamicDefaultBroker || len(e.Synonyms) != 1 {
+	if e := entry(t, entries, "follower.replication.throttled.rate"); *e.Value != "9" || e.Sensitive || e.ReadOnly ||
+		e.Source != DynamicDefaultBroker || len(e.Synonyms) != 1 {
 		t.Errorf("%+v", e)
 	}
 	if e := entry(t, entries, "node.id"); !e.ReadOnly || *e.Value != "1" {
@@ -119,17 +137,24 @@ func TestValidateTopic(t *testing.T) {
 // An invalid value in the metadata log counts as unset, so that it cannot break a read or a restart.
 func TestInvalidStoredValuesCountAsUnset(t *testing.T) {
 	t.Parallel()
-	nonsense := map[string]string{"min.insync.replicas": "x", "log.retention.ms": "-7", "log.retention.hours": "1e99", "log.cleaner.min.cleanable.ratio": "NaN"}
+	nonsense := map[string]string{
+		"min.insync.replicas": "x", "log.retention.ms": "-7", "log.retention.hours": "1e99",
+		"log.cleaner.min.cleanable.ratio": "NaN",
+	}
 	layers := Layers{Broker: nonsense, Cluster: map[string]string{"min.insync.replicas": "2", "log.retention.ms": "y"}}
 	topic := layers.Topic(map[string]string{"segment.bytes": "much", "cleanup.policy": "burn"})
-	if topic.Int("min.insync.replicas") != 2 || topic.Long("retention.ms") != 604800000 || topic.Int("segment.bytes") != 1<<30 ||
+	if topic.Int("min.insync.replicas") != 2 || topic.Long("retention.ms") != 604800000 ||
+		topic.Int("segment.bytes") != 1<<30 ||
 		topic.Double("min.cleanable.dirty.ratio") != 0.5 || topic.List("cleanup.policy")[0] != "delete" {
-		t.Error(topic.Int("min.insync.replicas"), topic.Long("retention.ms"), topic.Int("segment.bytes"), topic.List("cleanup.policy"))
+		t.Error(topic.Int("min.insync.replicas"), topic.Long("retention.ms"),
+			topic.Int("segment.bytes"), topic.List("cleanup.policy"))
 	}
-	if got := entry(t, layers.DescribeBroker(), "min.insync.replicas"); text(got.Value) != "2" || got.Source != DynamicDefaultBroker {
+	if got := entry(t, layers.DescribeBroker(), "min.insync.replicas"); text(got.Value) != "2" ||
+		got.Source != DynamicDefaultBroker {
 		t.Errorf("%+v", got)
 	}
-	if got := entry(t, layers.DescribeTopic(map[string]string{"segment.bytes": "much"}), "segment.bytes"); got.Source != Default {
+	if got := entry(t, layers.DescribeTopic(map[string]string{"segment.bytes": "much"}),
+		"segment.bytes"); got.Source != Default {
 		t.Errorf("%+v", got)
 	}
 	layers.DescribeGroup(map[string]string{"consumer.session.timeout.ms": "x"})

@@ -8,7 +8,12 @@ import (
 // Group settings are validated by type, range, broker limits and cross-setting rules.
 func TestValidateGroup(t *testing.T) {
 	t.Parallel()
-	static, _, err := Parse(Sources{Set: []string{"group.consumer.max.session.timeout.ms=90000", "group.consumer.max.heartbeat.interval.ms=80000", "group.streams.max.standby.replicas=1"}})
+	static, _, err := Parse(Sources{
+		Set: []string{
+			"group.consumer.max.session.timeout.ms=90000", "group.consumer.max.heartbeat.interval.ms=80000",
+			"group.streams.max.standby.replicas=1",
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +29,10 @@ func TestValidateGroup(t *testing.T) {
 		{map[string]string{"consumer.session.timeout.ms": "soon"}, new(*ValueError)},
 		{map[string]string{"consumer.heartbeat.interval.ms": "45000"}, new(*CrossError)},
 		{map[string]string{"consumer.heartbeat.interval.ms": "45000", "consumer.session.timeout.ms": "45001"}, nil},
-		{map[string]string{"consumer.heartbeat.interval.ms": "50000", "consumer.session.timeout.ms": "45001"}, new(*CrossError)},
+		{
+			map[string]string{"consumer.heartbeat.interval.ms": "50000", "consumer.session.timeout.ms": "45001"},
+			new(*CrossError),
+		},
 		{map[string]string{"consumer.assignment.interval.ms": "15001"}, new(*BoundError)},
 		{map[string]string{"share.delivery.count.limit": "1"}, new(*ValueError)},
 		{map[string]string{"share.delivery.count.limit": "11"}, new(*BoundError)},

@@ -46,7 +46,8 @@ func text(s *string) string {
 
 // ours lists the settings with a Stele-specific default.
 var ours = map[string]bool{
-	"node.id": true, "process.roles": true, "listeners": true, "controller.listener.names": true, "log.dir": true, "log.dirs": true,
+	"node.id": true, "process.roles": true, "listeners": true, "controller.listener.names": true, "log.dir": true,
+	"log.dirs": true,
 	"share.coordinator.state.topic.replication.factor": true, "share.coordinator.state.topic.min.isr": true,
 }
 
@@ -70,7 +71,14 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 		{"DescribeConfigs-topic-v4.json", layers.DescribeTopic(nil), nil},
 		{"DescribeConfigs-group-v4.json", layers.DescribeGroup(nil), nil},
 		{"DescribeConfigs-client-metrics-v4.json", DescribeClientMetrics(nil), nil},
-		{"DescribeConfigs-broker-v4.json", layers.DescribeBroker(), []string{"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count", "log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes", "group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes"}},
+		{
+			"DescribeConfigs-broker-v4.json", layers.DescribeBroker(),
+			[]string{
+				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
+				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
+				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
+			},
+		},
 	} {
 		got := map[string]Entry{}
 		for _, e := range c.got {
@@ -87,10 +95,12 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 			value := text(k.Value)
 			switch {
 			case !known:
-				t.Errorf("%s: %s is not known (type %d, default %s, read-only %v)", c.file, k.Name, k.Type, value, k.ReadOnly)
+				t.Errorf("%s: %s is not known (type %d, default %s, read-only %v)", c.file, k.Name, k.Type, value,
+					k.ReadOnly)
 				continue
 			case e.Type != k.Type, e.ReadOnly != k.ReadOnly, e.Sensitive != k.Sensitive:
-				t.Errorf("%s: %s is type %d, read-only %v, sensitive %v; Kafka has %d, %v, %v", c.file, k.Name, e.Type, e.ReadOnly, e.Sensitive, k.Type, k.ReadOnly, k.Sensitive)
+				t.Errorf("%s: %s is type %d, read-only %v, sensitive %v; Kafka has %d, %v, %v", c.file, k.Name, e.Type,
+					e.ReadOnly, e.Sensitive, k.Type, k.ReadOnly, k.Sensitive)
 			case !static && !ours[k.Name] && text(e.Value) != value:
 				t.Errorf("%s: default of %s is %s, Kafka has %s", c.file, k.Name, text(e.Value), value)
 			}
@@ -102,7 +112,8 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 				continue
 			}
 			for i, s := range k.Synonyms {
-				if e.Synonyms[i].Name != s.Name || text(e.Synonyms[i].Value) != text(s.Value) || e.Synonyms[i].Source != s.Source {
+				if e.Synonyms[i].Name != s.Name || text(e.Synonyms[i].Value) != text(s.Value) ||
+					e.Synonyms[i].Source != s.Source {
 					t.Errorf("%s: synonym %d of %s is %+v, Kafka has %+v", c.file, i, k.Name, e.Synonyms[i], s)
 				}
 			}

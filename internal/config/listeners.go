@@ -108,7 +108,9 @@ func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
 }
 
 func (b *Broker) isControllerListener(name string) bool {
-	return slices.ContainsFunc(b.List("controller.listener.names"), func(n string) bool { return trimmedUpper(n) == name })
+	return slices.ContainsFunc(b.List("controller.listener.names"), func(n string) bool {
+		return trimmedUpper(n) == name
+	})
 }
 
 // ClientListeners returns the endpoints that clients and brokers connect to.

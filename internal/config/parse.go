@@ -149,7 +149,8 @@ func escapeProperty(s string, key bool) string {
 			b.WriteString(`\r`)
 		case r == '\f':
 			b.WriteString(`\f`)
-		case r == '\\', r == '=' && key, r == ':' && key, r == ' ' && (key || i == 0), (r == '#' || r == '!') && key && i == 0:
+		case r == '\\', r == '=' && key, r == ':' && key, r == ' ' && (key || i == 0),
+			(r == '#' || r == '!') && key && i == 0:
 			b.WriteByte('\\')
 			b.WriteRune(r)
 		default:
@@ -217,7 +218,9 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	seen := map[string]int{}
 	for _, p := range props {
 		if before, twice := seen[p.Key]; twice {
-			warnings = append(warnings, Warning{fileName, p.Key, fmt.Sprintf("given twice, line %d replaces line %d", p.Line, before)})
+			warnings = append(warnings, Warning{
+				fileName, p.Key, fmt.Sprintf("given twice, line %d replaces line %d", p.Line, before),
+			})
 		}
 		seen[p.Key] = p.Line
 		b.given[p.Key] = given{p.Value, fmt.Sprintf("%s line %d", fileName, p.Line)}

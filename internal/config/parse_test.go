@@ -102,7 +102,8 @@ func TestParseDefaults(t *testing.T) {
 	if b.InterBrokerListener() != "PLAINTEXT" || b.MetadataDir() != "./stele-data" {
 		t.Error(b.InterBrokerListener(), b.MetadataDir())
 	}
-	if b.Duration("broker.session.timeout.ms") != 9*time.Second || b.Values().Duration("log.retention.ms") != 168*time.Hour {
+	if b.Duration("broker.session.timeout.ms") != 9*time.Second ||
+		b.Values().Duration("log.retention.ms") != 168*time.Hour {
 		t.Error("durations")
 	}
 	if b.Duration("log.flush.interval.ms") <= 0 {
@@ -117,14 +118,29 @@ func TestParseErrorsNameTheValue(t *testing.T) {
 		src   Sources
 		parts []string
 	}{
-		{Sources{File: "\nnum.partitions=0", FileName: "server.properties"}, []string{"server.properties line 2", "num.partitions", "0", "[1,...,9900]"}},
+		{
+			Sources{File: "\nnum.partitions=0", FileName: "server.properties"},
+			[]string{"server.properties line 2", "num.partitions", "0", "[1,...,9900]"},
+		},
 		{Sources{Env: []string{"STELE_NODE_ID=x"}}, []string{"environment STELE_NODE_ID", "node.id", "x", "int"}},
-		{Sources{Set: []string{"process.roles=king"}}, []string{"--set", "process.roles", "king", "[broker, controller]"}},
+		{
+			Sources{Set: []string{"process.roles=king"}},
+			[]string{"--set", "process.roles", "king", "[broker, controller]"},
+		},
 		{Sources{Set: []string{"process.roles"}}, []string{"--set", "name=value"}},
-		{Sources{Set: []string{"listeners=PLAINTEXT://h:1,PLAINTEXT://h:2"}}, []string{"listeners", "PLAINTEXT is given twice"}},
+		{
+			Sources{Set: []string{"listeners=PLAINTEXT://h:1,PLAINTEXT://h:2"}},
+			[]string{"listeners", "PLAINTEXT is given twice"},
+		},
 		{Sources{Set: []string{"listeners=PLAINTEXT://h:1"}}, []string{"controller.listener.names", "listeners"}},
-		{Sources{Set: []string{"advertised.listeners=PLAINTEXT://0.0.0.0:1"}}, []string{"advertised.listeners", "0.0.0.0"}},
-		{Sources{Set: []string{"broker.heartbeat.interval.ms=10000"}}, []string{"broker.heartbeat.interval.ms", "10000", "broker.session.timeout.ms"}},
+		{
+			Sources{Set: []string{"advertised.listeners=PLAINTEXT://0.0.0.0:1"}},
+			[]string{"advertised.listeners", "0.0.0.0"},
+		},
+		{
+			Sources{Set: []string{"broker.heartbeat.interval.ms=10000"}},
+			[]string{"broker.heartbeat.interval.ms", "10000", "broker.session.timeout.ms"},
+		},
 	} {
 		_, _, err := Parse(c.src)
 		if err == nil {
@@ -147,7 +163,9 @@ func TestParseErrorsNameTheValue(t *testing.T) {
 // Unknown names are kept and warned about; settings without effect are warned about.
 func TestParseWarnings(t *testing.T) {
 	t.Parallel()
-	b, warnings, err := Parse(Sources{Set: []string{"my.plugin.key=v", "num.io.threads=4"}, File: "node.id=1\nnode.id=2"})
+	b, warnings, err := Parse(Sources{
+		Set: []string{"my.plugin.key=v", "num.io.threads=4"}, File: "node.id=1\nnode.id=2",
+	})
 	if err != nil || len(warnings) != 3 {
 		t.Fatal(err, warnings)
 	}
@@ -166,7 +184,8 @@ func TestParseWarnings(t *testing.T) {
 func TestParseListeners(t *testing.T) {
 	t.Parallel()
 	got, err := ParseListeners("plaintext://:9092, SSL://[::1]:9093")
-	if err != nil || got[0] != (Listener{"PLAINTEXT", "", 9092}) || got[1] != (Listener{"SSL", "::1", 9093}) || got[1].Address() != "[::1]:9093" {
+	if err != nil || got[0] != (Listener{"PLAINTEXT", "", 9092}) || got[1] != (Listener{"SSL", "::1", 9093}) ||
+		got[1].Address() != "[::1]:9093" {
 		t.Error(got, err)
 	}
 	for _, bad := range []string{"x", "://h:1", "A://h", "A://h:65536", "A://::1:2", "A://[::1:2", "A://h/x:1"} {
@@ -180,7 +199,12 @@ func TestParseListeners(t *testing.T) {
 // A controller listener uses its advertised.listeners address and is not advertised to clients.
 func TestControllersAreAdvertised(t *testing.T) {
 	t.Parallel()
-	b, _, err := Parse(Sources{Set: []string{"listeners=PLAINTEXT://:1,CONTROLLER://:2", "advertised.listeners=CONTROLLER://outside:22,PLAINTEXT://outside:11"}})
+	b, _, err := Parse(Sources{
+		Set: []string{
+			"listeners=PLAINTEXT://:1,CONTROLLER://:2",
+			"advertised.listeners=CONTROLLER://outside:22,PLAINTEXT://outside:11",
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

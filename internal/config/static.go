@@ -100,7 +100,8 @@ func (b *Broker) crossCheck() error {
 	controllers := SplitList(trimmedUpper(b.String("controller.listener.names")))
 	if slices.Contains(roles, "controller") {
 		if len(controllers) == 0 {
-			return fault("controller.listener.names", "must name the controller's listener when process.roles contains controller")
+			return fault("controller.listener.names",
+				"must name the controller's listener when process.roles contains controller")
 		}
 		if !slices.ContainsFunc(controllers, func(n string) bool { return names[n] }) {
 			return fault("controller.listener.names", "must name at least one of listeners")
@@ -149,10 +150,16 @@ func (b *Broker) crossCheck() error {
 			"ZooKeeper is not supported; set process.roles and controller.quorum.voters instead"}}
 	}
 	for _, bound := range []struct{ low, high, reason string }{
-		{"group.min.session.timeout.ms", "group.max.session.timeout.ms", "must not be above group.max.session.timeout.ms"},
+		{
+			"group.min.session.timeout.ms", "group.max.session.timeout.ms",
+			"must not be above group.max.session.timeout.ms",
+		},
 		{"replica.fetch.wait.max.ms", "replica.lag.time.max.ms", "must not be above replica.lag.time.max.ms"},
 		{"broker.heartbeat.interval.ms", "broker.session.timeout.ms", "must not be above broker.session.timeout.ms"},
-		{"group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms", "must not be above group.consumer.session.timeout.ms"},
+		{
+			"group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms",
+			"must not be above group.consumer.session.timeout.ms",
+		},
 	} {
 		if b.Long(bound.low) > b.Long(bound.high) {
 			return fault(bound.low, bound.reason)

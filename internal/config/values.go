@@ -159,7 +159,9 @@ func (v Values) List(name string) []string {
 // usually mean no limit, stay negative. Values beyond saturate.MaxDuration are clamped.
 func (v Values) Duration(name string) time.Duration {
 	unit := time.Millisecond
-	for suffix, u := range map[string]time.Duration{".seconds": time.Second, ".minutes": time.Minute, ".hours": time.Hour, ".days": 24 * time.Hour} {
+	for suffix, u := range map[string]time.Duration{
+		".seconds": time.Second, ".minutes": time.Minute, ".hours": time.Hour, ".days": 24 * time.Hour,
+	} {
 		if strings.HasSuffix(name, suffix) {
 			unit = u
 		}

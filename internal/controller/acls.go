@@ -128,7 +128,9 @@ func (o *op) newACL(a *kmsg.CreateACLsRequestCreation) (*metadata.AccessControlE
 	case rec.PatternType != aclPatternLiteral && rec.PatternType != aclPatternPrefix:
 		return nil, errorf(ErrInvalidRequest, "Invalid patternType %s", anyOrUnknown(rec.PatternType))
 	case !strings.Contains(rec.Principal, ":"):
-		return nil, errorf(ErrInvalidRequest, "Could not parse principal from `%s` (no colon is present separating the principal type from the principal name)", rec.Principal)
+		return nil,
+			errorf(ErrInvalidRequest, "Could not parse principal from `%s` (no colon is present separating the principal type from the principal name)",
+				rec.Principal)
 	case rec.Host == "":
 		return nil, errorf(ErrInvalidRequest, "Host pattern cannot be null or empty")
 	case rec.Operation <= aclAny || rec.Operation > aclMaxOperation:
@@ -168,7 +170,8 @@ func (o *op) checkACLHost(host string) *Error {
 		return errorf(ErrInvalidRequest, "Invalid CIDR notation '%s': Could not parse [%s]", host, host)
 	}
 	if n > uint64(ip.BitLen()) {
-		return errorf(ErrInvalidRequest, "Invalid CIDR notation '%s': Value [%d] not in range [0,%d]", host, n, ip.BitLen())
+		return errorf(ErrInvalidRequest, "Invalid CIDR notation '%s': Value [%d] not in range [0,%d]", host, n,
+			ip.BitLen())
 	}
 	return nil
 }
@@ -183,8 +186,10 @@ func DescribeACLs(image *metadata.Image, filter ACLFilter) []*metadata.AccessCon
 		}
 	}
 	slices.SortFunc(out, func(a, b *metadata.AccessControlEntryRecord) int {
-		return cmp.Or(cmp.Compare(a.ResourceType, b.ResourceType), strings.Compare(a.ResourceName, b.ResourceName), cmp.Compare(a.PatternType, b.PatternType),
-			strings.Compare(a.Principal, b.Principal), strings.Compare(a.Host, b.Host), cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.PermissionType, b.PermissionType))
+		return cmp.Or(cmp.Compare(a.ResourceType, b.ResourceType), strings.Compare(a.ResourceName, b.ResourceName),
+			cmp.Compare(a.PatternType, b.PatternType),
+			strings.Compare(a.Principal, b.Principal), strings.Compare(a.Host, b.Host),
+			cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.PermissionType, b.PermissionType))
 	})
 	return out
 }
@@ -202,7 +207,10 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 	var recs []metadata.Record
 	for i := range req.Filters {
 		f := &req.Filters[i]
-		filter := ACLFilter{int8(f.ResourceType), f.ResourceName, int8(f.ResourcePatternType), f.Principal, f.Host, int8(f.Operation), int8(f.PermissionType)}
+		filter := ACLFilter{
+			int8(f.ResourceType), f.ResourceName, int8(f.ResourcePatternType), f.Principal, f.Host, int8(f.Operation),
+			int8(f.PermissionType),
+		}
 		matched := DescribeACLs(o.img, filter)
 		// An ACL counts once per matching filter, because the response repeats it.
 		if matches += len(matched); matches > MaxRecordsPerRequest {

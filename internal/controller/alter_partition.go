@@ -63,7 +63,9 @@ func (o *op) checkEpoch(broker int32, epoch int64) (*metadata.BrokerRegistration
 	return b, nil
 }
 
-func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r *kmsg.AlterPartitionRequestTopicPartition) (*metadata.Partition, *Error) {
+func (o *op) alterOne(
+	req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r *kmsg.AlterPartitionRequestTopicPartition,
+) (*metadata.Partition, *Error) {
 	p, ok := topic.Partition(r.Partition)
 	if !ok {
 		return nil, errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
@@ -92,13 +94,16 @@ func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r 
 	o.add(rec)
 	changed, _ := o.img.Partition(topic.Name, p.ID)
 	if changed.Leader != req.BrokerID {
-		return changed, errorf(ErrNewLeaderElected, "%s-%d is led by %d at epoch %d now", topic.Name, p.ID, changed.Leader, changed.LeaderEpoch)
+		return changed, errorf(ErrNewLeaderElected, "%s-%d is led by %d at epoch %d now", topic.Name, p.ID,
+			changed.Leader, changed.LeaderEpoch)
 	}
 	return changed, nil
 }
 
 // newISR returns the proposed ISR. Before version 3, broker epochs are -1.
-func newISR(version int16, r *kmsg.AlterPartitionRequestTopicPartition) []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR {
+func newISR(
+	version int16, r *kmsg.AlterPartitionRequestTopicPartition,
+) []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR {
 	if version >= 3 {
 		return r.NewEpochISR
 	}
@@ -109,12 +114,17 @@ func newISR(version int16, r *kmsg.AlterPartitionRequestTopicPartition) []kmsg.A
 	return out
 }
 
-func (o *op) checkAlter(sender int32, p *metadata.Partition, r *kmsg.AlterPartitionRequestTopicPartition, isr []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) *Error {
+func (o *op) checkAlter(
+	sender int32, p *metadata.Partition, r *kmsg.AlterPartitionRequestTopicPartition,
+	isr []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR,
+) *Error {
 	switch {
 	case r.LeaderEpoch > p.LeaderEpoch:
-		return errorf(ErrNotController, "leader epoch %d is newer than this controller's %d", r.LeaderEpoch, p.LeaderEpoch)
+		return errorf(ErrNotController, "leader epoch %d is newer than this controller's %d", r.LeaderEpoch,
+			p.LeaderEpoch)
 	case r.PartitionEpoch > p.PartitionEpoch:
-		return errorf(ErrNotController, "partition epoch %d is newer than this controller's %d", r.PartitionEpoch, p.PartitionEpoch)
+		return errorf(ErrNotController, "partition epoch %d is newer than this controller's %d", r.PartitionEpoch,
+			p.PartitionEpoch)
 	case r.LeaderEpoch < p.LeaderEpoch:
 		return errorf(ErrFencedLeaderEpoch, "leader epoch is %d, not %d", p.LeaderEpoch, r.LeaderEpoch)
 	case sender != p.Leader:
@@ -133,7 +143,9 @@ func (o *op) checkAlter(sender int32, p *metadata.Partition, r *kmsg.AlterPartit
 		}
 	}
 	switch {
-	case !slices.ContainsFunc(isr, func(m kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) bool { return m.BrokerID == sender }):
+	case !slices.ContainsFunc(isr, func(m kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) bool {
+		return m.BrokerID == sender
+	}):
 		return errorf(ErrInvalidRequest, "the ISR lacks the leader")
 	case r.LeaderRecoveryState == metadata.Recovering && len(isr) > 1:
 		return errorf(ErrInvalidRequest, "the ISR has more than one member while the leader recovers")

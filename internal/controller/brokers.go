@@ -111,12 +111,18 @@ func (c *Controller) RegisterBroker(at At, req *kmsg.BrokerRegistrationRequest) 
 }
 
 func registrationRecord(req *kmsg.BrokerRegistrationRequest, epoch int64) *metadata.RegisterBrokerRecord {
-	rec := &metadata.RegisterBrokerRecord{BrokerID: req.BrokerID, IncarnationID: req.IncarnationID, BrokerEpoch: epoch, Rack: req.Rack, Fenced: true}
+	rec := &metadata.RegisterBrokerRecord{
+		BrokerID: req.BrokerID, IncarnationID: req.IncarnationID, BrokerEpoch: epoch, Rack: req.Rack, Fenced: true,
+	}
 	for _, l := range req.Listeners {
-		rec.EndPoints = append(rec.EndPoints, metadata.Endpoint{Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: l.SecurityProtocol})
+		rec.EndPoints = append(rec.EndPoints, metadata.Endpoint{
+			Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: l.SecurityProtocol,
+		})
 	}
 	for _, f := range req.Features {
-		rec.Features = append(rec.Features, metadata.FeatureRange{Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion})
+		rec.Features = append(rec.Features, metadata.FeatureRange{
+			Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion,
+		})
 	}
 	for _, dir := range req.LogDirs {
 		rec.LogDirs = append(rec.LogDirs, dir)
@@ -152,7 +158,8 @@ func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	if k := o.c.contacts[req.BrokerID]; k != nil && !k.lost.IsZero() && sameDirectories(old.Directories, req.LogDirs) {
 		return nil
 	}
-	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered, incarnation %s", req.BrokerID, old.IncarnationID)
+	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered, incarnation %s",
+		req.BrokerID, old.IncarnationID)
 }
 
 func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
@@ -199,11 +206,13 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 			if f.Name == metadata.FeatureMetadataVersion && level == 0 {
 				continue
 			}
-			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker supports %d to %d", f.Name, level, f.MinSupportedVersion, f.MaxSupportedVersion)
+			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker supports %d to %d", f.Name, level,
+				f.MinSupportedVersion, f.MaxSupportedVersion)
 		}
 	}
 	if !named[metadata.FeatureMetadataVersion] {
-		return errorf(ErrInvalidRegistration, "the broker did not specify its supported levels of %s", metadata.FeatureMetadataVersion)
+		return errorf(ErrInvalidRegistration, "the broker did not specify its supported levels of %s",
+			metadata.FeatureMetadataVersion)
 	}
 	for name, level := range o.img.Features().All() {
 		// Ignore features that this controller does not support either: they were finalized, but unused, before a
@@ -264,7 +273,9 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 }
 
 // nextState moves a broker between fenced, unfenced and shutting down.
-func (o *op) nextState(b *metadata.BrokerRegistration, k *contact, req *kmsg.BrokerHeartbeatRequest, reply *HeartbeatReply) {
+func (o *op) nextState(
+	b *metadata.BrokerRegistration, k *contact, req *kmsg.BrokerHeartbeatRequest, reply *HeartbeatReply,
+) {
 	switch {
 	case b.Fenced && req.WantShutdown:
 		reply.IsFenced, reply.ShouldShutDown = true, true
@@ -360,7 +371,9 @@ func (o *op) directoriesCordoned(req *kmsg.BrokerHeartbeatRequest) {
 		cordoned[i] = dir
 	}
 	if b.CordonedDirectories != nil && len(cordoned) == len(b.CordonedDirectories) &&
-		!slices.ContainsFunc(cordoned, func(dir kafka.UUID) bool { return !slices.Contains(b.CordonedDirectories, dir) }) {
+		!slices.ContainsFunc(cordoned, func(dir kafka.UUID) bool {
+			return !slices.Contains(b.CordonedDirectories, dir)
+		}) {
 		return
 	}
 	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, CordonedLogDirs: cordoned})
@@ -414,7 +427,8 @@ func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error
 		return errorf(ErrNotLeaderOrFollower, "broker %d is not a replica of %s-%d", b.ID, topic.Name, r.Partition)
 	}
 	change := o.change(topic, p, noBroker, noBroker)
-	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost || ok && was != r.Directory && !b.DirectoryOnline(was) {
+	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost ||
+		ok && was != r.Directory && !b.DirectoryOnline(was) {
 		// The replica may have lost its data, so it must leave the ELR.
 		change.unclean = []int32{b.ID}
 	}

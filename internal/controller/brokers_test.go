@@ -24,10 +24,16 @@ func TestM018_registration_checks(t *testing.T) {
 		err  error
 	}{
 		{"cluster id", func(r *kmsg.BrokerRegistrationRequest) { r.ClusterID = "other" }, ErrInconsistentClusterID},
-		{"incarnation", func(r *kmsg.BrokerRegistrationRequest) { r.IncarnationID[0] = 9 }, ErrDuplicateBrokerRegistration},
-		{"zookeeper", func(r *kmsg.BrokerRegistrationRequest) { r.IsMigratingZkBroker = true }, ErrBrokerIDNotRegistered},
+		{"incarnation", func(r *kmsg.BrokerRegistrationRequest) {
+			r.IncarnationID[0] = 9
+		}, ErrDuplicateBrokerRegistration},
+		{"zookeeper", func(r *kmsg.BrokerRegistrationRequest) {
+			r.IsMigratingZkBroker = true
+		}, ErrBrokerIDNotRegistered},
 		{"no directories", func(r *kmsg.BrokerRegistrationRequest) { r.LogDirs = nil }, ErrInvalidRegistration},
-		{"feature range", func(r *kmsg.BrokerRegistrationRequest) { r.Features[0].MaxSupportedVersion = 30 }, ErrUnsupportedVersion},
+		{"feature range", func(r *kmsg.BrokerRegistrationRequest) {
+			r.Features[0].MaxSupportedVersion = 30
+		}, ErrUnsupportedVersion},
 	}
 	for i, f := range faults {
 		for j := i; j < len(faults); j++ {
@@ -74,7 +80,8 @@ func TestM019_incarnations_and_sessions(t *testing.T) {
 	k.start(1)
 	epoch := k.broker(1).Epoch
 	r := k.must(k.c.RegisterBroker(k.at(), registration(1, 1)))
-	if r.Reply.(RegisterBrokerReply).BrokerEpoch != epoch || k.broker(1).Fenced || k.broker(1).RegisteredAt != k.next-1 {
+	if r.Reply.(RegisterBrokerReply).BrokerEpoch != epoch || k.broker(1).Fenced ||
+		k.broker(1).RegisteredAt != k.next-1 {
 		t.Errorf("same incarnation: %+v", k.broker(1))
 	}
 	k.now = k.now.Add(9*time.Second - 1)
@@ -104,7 +111,8 @@ func TestM020_broker_epoch_is_the_first_offset(t *testing.T) {
 	k.now = k.now.Add(10 * time.Second)
 	at = k.next
 	r = k.must(k.c.RegisterBroker(k.at(), registration(1, 2)))
-	if kinds(r.Records) != "PartitionChange RegisterBroker" || k.broker(1).Epoch != at || k.broker(1).RegisteredAt != at+1 {
+	if kinds(r.Records) != "PartitionChange RegisterBroker" || k.broker(1).Epoch != at ||
+		k.broker(1).RegisteredAt != at+1 {
 		t.Errorf("with clean-up: %s, %+v at %d", kinds(r.Records), k.broker(1), at)
 	}
 	if p := k.partition("t", 0); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) || p.LeaderEpoch != 1 {
@@ -122,7 +130,10 @@ func TestM021_unfence_needs_own_registration(t *testing.T) {
 	if reply := r.Reply.(HeartbeatReply); reply.IsCaughtUp || !reply.IsFenced || !k.broker(1).Fenced {
 		t.Errorf("one before: %+v", reply)
 	}
-	r = k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.CurrentMetadataOffset = at; h.WantFence = true }))
+	r = k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) {
+		h.CurrentMetadataOffset = at
+		h.WantFence = true
+	}))
 	if reply := r.Reply.(HeartbeatReply); !reply.IsCaughtUp || !reply.IsFenced {
 		t.Errorf("wants to stay fenced: %+v", reply)
 	}
@@ -161,10 +172,22 @@ func TestM022_heartbeat_states(t *testing.T) {
 		{"fenced, shut down", true, false, false, true, "", HeartbeatReply{IsFenced: true, ShouldShutDown: true}},
 		{"fenced, wants in", true, false, false, false, "BrokerRegistrationChange", HeartbeatReply{}},
 		{"fenced, stays", true, false, true, false, "", HeartbeatReply{IsFenced: true}},
-		{"unfenced, fence and shut down", false, true, true, true, "PartitionChange BrokerRegistrationChange", HeartbeatReply{IsFenced: true, ShouldShutDown: true}},
-		{"unfenced, fence", false, true, true, false, "PartitionChange BrokerRegistrationChange", HeartbeatReply{IsFenced: true}},
-		{"unfenced, shut down, leads", false, true, false, true, "BrokerRegistrationChange PartitionChange", HeartbeatReply{}},
-		{"unfenced, shut down, leads nothing", false, false, false, true, "BrokerRegistrationChange", HeartbeatReply{IsFenced: true, ShouldShutDown: true}},
+		{
+			"unfenced, fence and shut down", false, true, true, true, "PartitionChange BrokerRegistrationChange",
+			HeartbeatReply{IsFenced: true, ShouldShutDown: true},
+		},
+		{
+			"unfenced, fence", false, true, true, false, "PartitionChange BrokerRegistrationChange",
+			HeartbeatReply{IsFenced: true},
+		},
+		{
+			"unfenced, shut down, leads", false, true, false, true, "BrokerRegistrationChange PartitionChange",
+			HeartbeatReply{},
+		},
+		{
+			"unfenced, shut down, leads nothing", false, false, false, true, "BrokerRegistrationChange",
+			HeartbeatReply{IsFenced: true, ShouldShutDown: true},
+		},
 		{"unfenced, stays", false, true, false, false, "", HeartbeatReply{}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -197,7 +220,8 @@ func TestM023_controlled_shutdown_waits_for_others(t *testing.T) {
 	}
 	k.must(k.heartbeat(2, nil))
 	r := k.must(k.heartbeat(1, nil))
-	if reply := r.Reply.(HeartbeatReply); !reply.ShouldShutDown || !reply.IsFenced || kinds(r.Records) != "BrokerRegistrationChange" {
+	if reply := r.Reply.(HeartbeatReply); !reply.ShouldShutDown || !reply.IsFenced ||
+		kinds(r.Records) != "BrokerRegistrationChange" {
 		t.Errorf("%s %+v", kinds(r.Records), reply)
 	}
 }
@@ -233,7 +257,8 @@ func TestM024_silent_broker_is_fenced(t *testing.T) {
 			t.Fatal("fenced early", fenced)
 		}
 	}
-	if !k.broker(1).Fenced || k.broker(2).Fenced || k.partition("t", 0).Leader != 2 || k.partition("t", 0).LeaderEpoch != 1 {
+	if !k.broker(1).Fenced || k.broker(2).Fenced || k.partition("t", 0).Leader != 2 ||
+		k.partition("t", 0).LeaderEpoch != 1 {
 		t.Fatalf("%+v %+v", k.broker(1), k.partition("t", 0))
 	}
 	k.must(k.heartbeat(1, nil))
@@ -299,7 +324,8 @@ func TestSoleReplicaRestart(t *testing.T) {
 			t.Errorf("gone: %+v", p)
 		}
 		k.must(k.heartbeat(1, nil))
-		if p := k.partition("t", 0); p.Leader != 1 || p.LeaderEpoch != 2 || p.RecoveryState != metadata.Recovered || p.PartitionEpoch != 2 || !slices.Equal(p.ISR, []int32{1}) {
+		if p := k.partition("t", 0); p.Leader != 1 || p.LeaderEpoch != 2 || p.RecoveryState != metadata.Recovered ||
+			p.PartitionEpoch != 2 || !slices.Equal(p.ISR, []int32{1}) {
 			t.Errorf("back: %+v", p)
 		}
 	}
@@ -376,7 +402,8 @@ func TestM030_directories(t *testing.T) {
 		t.Error(r.Err)
 	}
 	k.must(assign(1, epoch, topic.ID, second, 0))
-	if p := k.partition("t", 0); p.Directories[0] != second || p.Leader != 1 || p.LeaderEpoch != 0 || p.PartitionEpoch != 1 {
+	if p := k.partition("t", 0); p.Directories[0] != second || p.Leader != 1 || p.LeaderEpoch != 0 ||
+		p.PartitionEpoch != 1 {
 		t.Errorf("%+v", p)
 	}
 	k.must(assign(1, epoch, topic.ID, kafka.DirLost, 1))
@@ -384,10 +411,13 @@ func TestM030_directories(t *testing.T) {
 		t.Errorf("lost: %+v", p)
 	}
 	r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.OfflineLogDirs = [][16]byte{second} }))
-	if kinds(r.Records) != "PartitionChange BrokerRegistrationChange" || k.partition("t", 0).Leader != 2 || !slices.Equal(k.broker(1).Directories, []kafka.UUID{dirOf(1)}) {
+	if kinds(r.Records) != "PartitionChange BrokerRegistrationChange" || k.partition("t", 0).Leader != 2 ||
+		!slices.Equal(k.broker(1).Directories, []kafka.UUID{dirOf(1)}) {
 		t.Error(kinds(r.Records), k.broker(1).Directories)
 	}
-	if r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.OfflineLogDirs = [][16]byte{second} })); len(r.Records) > 0 {
+	if r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) {
+		h.OfflineLogDirs = [][16]byte{second}
+	})); len(r.Records) > 0 {
 		t.Error("told twice:", kinds(r.Records))
 	}
 	k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.CordonedLogDirs = [][16]byte{dirOf(1)} }))
@@ -419,7 +449,8 @@ func TestM053_producer_id_blocks(t *testing.T) {
 func TestM005_bootstrap_records(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	if got := kinds(k.log); got != "BeginTransaction FeatureLevel FeatureLevel FeatureLevel FeatureLevel Config EndTransaction" {
+	if got := kinds(
+		k.log); got != "BeginTransaction FeatureLevel FeatureLevel FeatureLevel FeatureLevel Config EndTransaction" {
 		t.Error(got)
 	}
 	if k.c.Image().MetadataVersion() != metadata.LevelLatest {
@@ -428,7 +459,9 @@ func TestM005_bootstrap_records(t *testing.T) {
 	if r := k.c.Activate(k.at(), metadata.LevelLatest); len(r.Records) > 0 {
 		t.Error("activated again:", kinds(r.Records))
 	}
-	k.replay([]metadata.Record{&metadata.BeginTransactionRecord{}, &metadata.FeatureLevelRecord{Name: "share.version", FeatureLevel: 1}})
+	k.replay([]metadata.Record{
+		&metadata.BeginTransactionRecord{}, &metadata.FeatureLevelRecord{Name: "share.version", FeatureLevel: 1},
+	})
 	r := k.must(k.c.Activate(k.at(), metadata.LevelLatest))
 	if kinds(r.Records) != "AbortTransaction" || k.c.Image().Feature("share.version") != 0 {
 		t.Error(kinds(r.Records))
@@ -445,7 +478,8 @@ func TestControllerRegistration(t *testing.T) {
 	req := kmsg.NewPtrControllerRegistrationRequest()
 	req.ControllerID = 7
 	req.Features = []kmsg.ControllerRegistrationRequestFeature{
-		{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}, {Name: "transaction.version", MaxSupportedVersion: 2},
+		{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33},
+		{Name: "transaction.version", MaxSupportedVersion: 2},
 	}
 	k.must(k.c.RegisterController(k.at(), req))
 	if _, ok := k.c.Image().Controller(7); !ok {
@@ -527,16 +561,26 @@ func TestM031_cordoned_broker(t *testing.T) {
 		t.Errorf("by hand: %v", err)
 	}
 	grow := kmsg.NewPtrCreatePartitionsRequest()
-	grow.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "before", Count: 2, Assignment: []kmsg.CreatePartitionsRequestTopicAssignment{{Replicas: []int32{2, 1}}}}}
-	if err := k.c.CreatePartitions(k.at(), grow).Reply.(CreatePartitionsReply).Topics[0].Err; !errors.Is(err, ErrInvalidReplicaAssignment) {
+	grow.Topics = []kmsg.CreatePartitionsRequestTopic{
+		{
+			Topic: "before", Count: 2,
+			Assignment: []kmsg.CreatePartitionsRequestTopicAssignment{{Replicas: []int32{2, 1}}},
+		},
+	}
+	if err := k.c.CreatePartitions(k.at(), grow).Reply.(CreatePartitionsReply).Topics[0].Err; !errors.Is(err,
+		ErrInvalidReplicaAssignment) {
 		t.Errorf("another partition by hand: %v", err)
 	}
 	move := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	move.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: "cordoned", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{1}}}}}
-	if err := k.c.AlterPartitionAssignments(k.at(), move).Reply.(AlterReassignmentsReply).Partitions[0].Err; !errors.Is(err, ErrInvalidReplicaAssignment) {
+	move.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{
+		{Topic: "cordoned", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{1}}}},
+	}
+	if err := k.c.AlterPartitionAssignments(k.at(),
+		move).Reply.(AlterReassignmentsReply).Partitions[0].Err; !errors.Is(err, ErrInvalidReplicaAssignment) {
 		t.Errorf("moved there: %v", err)
 	}
-	if p := k.partition("before", 0); p.Leader != 1 || !slices.Equal(p.ISR, []int32{1, 2}) || !slices.Equal(p.Replicas, []int32{1, 2}) {
+	if p := k.partition("before", 0); p.Leader != 1 || !slices.Equal(p.ISR, []int32{1, 2}) ||
+		!slices.Equal(p.Replicas, []int32{1, 2}) {
 		t.Errorf("what was there: %+v", p)
 	}
 	if r := k.must(k.heartbeat(1, nil)); len(r.Records) > 0 {
@@ -548,7 +592,9 @@ func TestM031_cordoned_broker(t *testing.T) {
 	if err := byHand("after"); err != nil {
 		t.Errorf("after it: %v", err)
 	}
-	setting := incremental(metadata.ResourceBroker, "1", configOp{kmsg.IncrementalAlterConfigOpSet, "cordoned.log.dirs", new("*")})
+	setting := incremental(metadata.ResourceBroker, "1", configOp{
+		kmsg.IncrementalAlterConfigOpSet, "cordoned.log.dirs", new("*"),
+	})
 	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(), setting)); err != nil {
 		t.Errorf("the setting: %v", err)
 	}

@@ -165,7 +165,9 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 }
 
 // incrementalChanges resolves SET, DELETE, APPEND and SUBTRACT operations to final values.
-func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.IncrementalAlterConfigsRequestResourceConfig) ([]configChange, *Error) {
+func (o *op) incrementalChanges(
+	resource metadata.ConfigResource, ops []kmsg.IncrementalAlterConfigsRequestResourceConfig,
+) ([]configChange, *Error) {
 	var changes []configChange
 	named := map[string]bool{}
 	for _, x := range ops {
@@ -247,7 +249,8 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 			continue
 		}
 		if len(*ch.value) > maxConfigLength {
-			return errorf(ErrInvalidConfig, "The configuration value cannot be more than %d characters: %s", maxConfigLength, ch.name)
+			return errorf(ErrInvalidConfig, "The configuration value cannot be more than %d characters: %s",
+				maxConfigLength, ch.name)
 		}
 		after[ch.name] = *ch.value
 	}
@@ -262,12 +265,16 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 	var recs []metadata.Record
 	for _, ch := range changes {
 		old, had := stored[ch.name]
-		// A broker's settings are written again even when they are the same: the file that a value names may have changed.
-		if resource.Type != metadata.ResourceBroker && (ch.value == nil && !had || ch.value != nil && had && old == *ch.value) {
+		// A broker's settings are written again even when they are the same: the file that a value names may have
+		// changed.
+		if resource.Type != metadata.ResourceBroker &&
+			(ch.value == nil && !had || ch.value != nil && had && old == *ch.value) {
 			continue
 		}
 		minISRChanged = minISRChanged || ch.name == "min.insync.replicas"
-		recs = append(recs, &metadata.ConfigRecord{ResourceType: resource.Type, ResourceName: resource.Name, Name: ch.name, Value: ch.value})
+		recs = append(recs, &metadata.ConfigRecord{
+			ResourceType: resource.Type, ResourceName: resource.Name, Name: ch.name, Value: ch.value,
+		})
 	}
 	if minISRChanged && o.img.ELREnabled() {
 		topic := ""
@@ -317,10 +324,12 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 	case metadata.ResourceBroker:
 		for _, ch := range changes {
 			if ch.name == "min.insync.replicas" && o.img.ELREnabled() && (resource.Name != "" || ch.value == nil) {
-				return errorf(ErrInvalidConfig, "with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
+				return errorf(ErrInvalidConfig,
+					"with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
 			}
 			if ch.name == "cordoned.log.dirs" && o.img.MetadataVersion() < metadata.LevelCordonedDirs {
-				return errorf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d", metadata.LevelCordonedDirs)
+				return errorf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d",
+					metadata.LevelCordonedDirs)
 			}
 		}
 	}

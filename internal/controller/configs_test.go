@@ -26,7 +26,9 @@ func incremental(kind int8, name string, ops ...configOp) *kmsg.IncrementalAlter
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceType(kind), ResourceName: name}
 	for _, o := range ops {
-		r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: o.name, Op: o.op, Value: o.value})
+		r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			Name: o.name, Op: o.op, Value: o.value,
+		})
 	}
 	req.Resources = append(req.Resources, r)
 	return req
@@ -53,11 +55,16 @@ func TestB025_append_and_subtract(t *testing.T) {
 	for _, c := range []struct {
 		op          kmsg.IncrementalAlterConfigOp
 		value, want string
-	}{{add, "compact", "delete,compact"}, {add, "compact,delete", "delete,compact"}, {sub, "delete", "compact"}, {sub, "compact", ""}} {
-		if err := outcomeOf(t, k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(2, "t", configOp{c.op, "cleanup.policy", new(c.value)})))); err != nil {
+	}{
+		{add, "compact", "delete,compact"}, {add, "compact,delete", "delete,compact"}, {sub, "delete", "compact"},
+		{sub, "compact", ""},
+	} {
+		if err := outcomeOf(t, k.must(k.c.IncrementalAlterConfigs(k.at(),
+			incremental(2, "t", configOp{c.op, "cleanup.policy", new(c.value)})))); err != nil {
 			t.Error(err)
 		}
-		if v, ok := k.c.Image().ConfigValue(metadata.ConfigResource{Type: 2, Name: "t"}, "cleanup.policy"); !ok || v != c.want {
+		if v, ok := k.c.Image().ConfigValue(metadata.ConfigResource{Type: 2, Name: "t"}, "cleanup.policy"); !ok ||
+			v != c.want {
 			t.Errorf("after %d %s: %q, want %q", c.op, c.value, v, c.want)
 		}
 	}
@@ -71,7 +78,8 @@ func TestB025_append_and_subtract(t *testing.T) {
 	if v, _ := k.c.Image().ConfigValue(metadata.ConfigResource{Type: 2, Name: "t"}, throttled); v != "0:10,1:1" {
 		t.Errorf("without 0:1: %q", v)
 	}
-	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(), incremental(2, "t", configOp{add, "retention.ms", new("1")}))); !errors.Is(err, ErrInvalidConfig) {
+	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(),
+		incremental(2, "t", configOp{add, "retention.ms", new("1")}))); !errors.Is(err, ErrInvalidConfig) {
 		t.Error(err)
 	}
 }
@@ -84,15 +92,23 @@ func TestB023_alter_configs_replaces(t *testing.T) {
 	k.topic("t", []int32{1})
 	resource := metadata.ConfigResource{Type: 2, Name: "t"}
 	const set = kmsg.IncrementalAlterConfigOpSet
-	k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(2, "t", configOp{set, "compression.type", new("gzip")}, configOp{set, "retention.ms", new("1000")}, configOp{set, "max.message.bytes", new("2000")})))
+	k.must(k.c.IncrementalAlterConfigs(k.at(),
+		incremental(2, "t", configOp{set, "compression.type", new("gzip")}, configOp{set, "retention.ms", new("1000")},
+			configOp{set, "max.message.bytes", new("2000")})))
 	req := kmsg.NewPtrAlterConfigsRequest()
-	req.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: 2, ResourceName: "t", Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "compression.type", Value: new("brotli")}}}}
+	req.Resources = []kmsg.AlterConfigsRequestResource{
+		{
+			ResourceType: 2, ResourceName: "t",
+			Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "compression.type", Value: new("brotli")}},
+		},
+	}
 	if r := k.c.AlterConfigs(k.at(), req); !errors.Is(outcomeOf(t, r), ErrInvalidConfig) || len(r.Records) > 0 {
 		t.Error("an illegal value was taken")
 	}
 	req.Resources[0].Configs[0].Value = new("gzip")
 	r := k.must(k.c.AlterConfigs(k.at(), req))
-	if got := k.c.Image().Config(resource); !reflect.DeepEqual(got, map[string]string{"compression.type": "gzip"}) || len(r.Records) != 2 {
+	if got := k.c.Image().Config(resource); !reflect.DeepEqual(got, map[string]string{"compression.type": "gzip"}) ||
+		len(r.Records) != 2 {
 		t.Error(got, kinds(r.Records))
 	}
 }
@@ -116,18 +132,44 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 		{incremental(2, "t", configOp{del, "retention.ms", nil}), nil, 0},
 		{incremental(2, "t", configOp{set, "no.such", new("1")}), ErrInvalidConfig, 0},
 		{incremental(2, "t", configOp{set, "retention.ms", new("-2")}), ErrInvalidConfig, 0},
-		{incremental(2, "t", configOp{set, "leader.replication.throttled.replicas", new(strings.Repeat("x", 32768))}), ErrInvalidConfig, 0},
-		{incremental(2, "t", configOp{set, "retention.ms", new("1")}, configOp{set, "retention.ms", new("2")}), ErrInvalidRequest, 0},
+		{
+			incremental(2, "t", configOp{
+				set, "leader.replication.throttled.replicas", new(strings.Repeat("x", 32768)),
+			}), ErrInvalidConfig, 0,
+		},
+		{
+			incremental(2, "t", configOp{set, "retention.ms", new("1")}, configOp{set, "retention.ms", new("2")}),
+			ErrInvalidRequest, 0,
+		},
 		// A duplicate key is rejected regardless of the operations.
-		{incremental(2, "t", configOp{del, "retention.ms", nil}, configOp{set, "retention.ms", new("2")}), ErrInvalidRequest, 0},
-		{incremental(2, "t", configOp{del, "retention.ms", nil}, configOp{del, "retention.ms", nil}), ErrInvalidRequest, 0},
-		{incremental(2, "t", configOp{add, "cleanup.policy", new("compact")}, configOp{set, "cleanup.policy", new("delete")}), ErrInvalidRequest, 0},
-		{incremental(2, "t", configOp{add, "cleanup.policy", new("compact")}, configOp{sub, "cleanup.policy", new("delete")}), ErrInvalidRequest, 0},
-		{incremental(2, "t", configOp{sub, "cleanup.policy", new("delete")}, configOp{add, "cleanup.policy", new("compact")}), ErrInvalidRequest, 0},
-		{incremental(2, "t", configOp{sub, "cleanup.policy", new("compact")}, configOp{del, "cleanup.policy", nil}), ErrInvalidRequest, 0},
+		{
+			incremental(2, "t", configOp{del, "retention.ms", nil}, configOp{set, "retention.ms", new("2")}),
+			ErrInvalidRequest, 0,
+		},
+		{
+			incremental(2, "t", configOp{del, "retention.ms", nil}, configOp{del, "retention.ms", nil}),
+			ErrInvalidRequest, 0,
+		},
+		{
+			incremental(2, "t", configOp{add, "cleanup.policy", new("compact")},
+				configOp{set, "cleanup.policy", new("delete")}), ErrInvalidRequest, 0,
+		},
+		{
+			incremental(2, "t", configOp{add, "cleanup.policy", new("compact")},
+				configOp{sub, "cleanup.policy", new("delete")}), ErrInvalidRequest, 0,
+		},
+		{
+			incremental(2, "t", configOp{sub, "cleanup.policy", new("delete")},
+				configOp{add, "cleanup.policy", new("compact")}), ErrInvalidRequest, 0,
+		},
+		{
+			incremental(2, "t", configOp{sub, "cleanup.policy", new("compact")}, configOp{del, "cleanup.policy", nil}),
+			ErrInvalidRequest, 0,
+		},
 		{incremental(2, "t", configOp{9, "retention.ms", new("1")}), ErrInvalidRequest, 0},
 		{incremental(2, "no", configOp{set, "retention.ms", new("1")}), ErrUnknownTopicOrPartition, 0},
-		{incremental(2, "no", configOp{set, "retention.ms", new("x")}), ErrInvalidConfig, 0}, // the value is validated first
+		// the value is validated first
+		{incremental(2, "no", configOp{set, "retention.ms", new("x")}), ErrInvalidConfig, 0},
 		{incremental(4, "1", configOp{set, "log.cleaner.threads", new("2")}), nil, 1},
 		{incremental(4, "1", configOp{set, "log.cleaner.threads", new("2")}), nil, 1},
 		{incremental(4, "", configOp{set, "log.cleaner.threads", new("2")}), nil, 1},
@@ -145,7 +187,8 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 	}
 	twice := incremental(2, "t", configOp{set, "retention.ms", new("1")})
 	twice.Resources = append(twice.Resources, twice.Resources[0])
-	if r := k.c.IncrementalAlterConfigs(k.at(), twice); !errors.Is(outcomeOf(t, r), ErrInvalidRequest) || len(r.Records) > 0 {
+	if r := k.c.IncrementalAlterConfigs(k.at(), twice); !errors.Is(outcomeOf(t, r), ErrInvalidRequest) ||
+		len(r.Records) > 0 {
 		t.Error("a resource named twice")
 	}
 }
@@ -158,22 +201,26 @@ func TestM050_min_isr_with_elr(t *testing.T) {
 	k.topic("t", []int32{1})
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureELR, FeatureLevel: 1}})
 	const set, del, name = kmsg.IncrementalAlterConfigOpSet, kmsg.IncrementalAlterConfigOpDelete, "min.insync.replicas"
-	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(), incremental(4, "1", configOp{set, name, new("2")}))); !errors.Is(err, ErrInvalidConfig) {
+	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(),
+		incremental(4, "1", configOp{set, name, new("2")}))); !errors.Is(err, ErrInvalidConfig) {
 		t.Error(err)
 	}
-	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(), incremental(4, "", configOp{del, name, nil}))); !errors.Is(err, ErrInvalidConfig) {
+	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(),
+		incremental(4, "", configOp{del, name, nil}))); !errors.Is(err, ErrInvalidConfig) {
 		t.Error(err)
 	}
-	if r := k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(2, "t", configOp{set, name, new("2")}))); kinds(r.Records) != "Config ClearELR" {
+	if r := k.must(k.c.IncrementalAlterConfigs(k.at(),
+		incremental(2, "t", configOp{set, name, new("2")}))); kinds(r.Records) != "Config ClearELR" {
 		t.Error(kinds(r.Records))
 	}
-	if r := k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(4, "", configOp{set, name, new("2")}))); kinds(r.Records) != "Config ClearELR" {
+	if r := k.must(k.c.IncrementalAlterConfigs(k.at(),
+		incremental(4, "", configOp{set, name, new("2")}))); kinds(r.Records) != "Config ClearELR" {
 		t.Error(kinds(r.Records))
 	}
 }
 
-// A change of min.insync.replicas, of a topic or of the cluster, clears the eligible leaders of the partitions it concerns and
-// raises the partition epoch of those that had any, and of no others; leaders and leader epochs stay.
+// A change of min.insync.replicas, of a topic or of the cluster, clears the eligible leaders of the partitions it
+// concerns and raises the partition epoch of those that had any, and of no others; leaders and leader epochs stay.
 func TestM050_min_isr_clears_eligible_leaders(t *testing.T) {
 	t.Parallel()
 	const set, name = kmsg.IncrementalAlterConfigOpSet, "min.insync.replicas"
@@ -208,7 +255,8 @@ func TestM050_min_isr_clears_eligible_leaders(t *testing.T) {
 			if slices.Contains(strings.Fields(c.cleared), key) {
 				raised = 1
 			}
-			if p.PartitionEpoch != old.PartitionEpoch+raised || p.LeaderEpoch != old.LeaderEpoch || p.Leader != old.Leader || (len(p.ELR) > 0) != (len(old.ELR) > 0 && raised == 0) {
+			if p.PartitionEpoch != old.PartitionEpoch+raised || p.LeaderEpoch != old.LeaderEpoch ||
+				p.Leader != old.Leader || (len(p.ELR) > 0) != (len(old.ELR) > 0 && raised == 0) {
 				t.Errorf("%s: %s was %+v, is %+v", what, key, old, p)
 			}
 		}
@@ -224,14 +272,18 @@ func TestM012_update_features(t *testing.T) {
 		kind     int8
 		ok       bool
 	}{
-		{29, 23, 2, true}, {29, 22, 2, false}, {29, 22, 3, false}, {33, 32, 2, false}, {33, 32, 3, false}, {33, 33, 1, true},
-		{29, 33, 1, true}, {29, 33, 2, false}, {29, 28, 1, false}, {33, 34, 1, false}, {33, 6, 2, false}, {29, 30, 4, false},
+		{29, 23, 2, true}, {29, 22, 2, false}, {29, 22, 3, false}, {33, 32, 2, false}, {33, 32, 3, false},
+		{33, 33, 1, true},
+		{29, 33, 1, true}, {29, 33, 2, false}, {29, 28, 1, false}, {33, 34, 1, false}, {33, 6, 2, false},
+		{29, 30, 4, false},
 	} {
 		k := newCluster(t)
 		k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "metadata.version", FeatureLevel: int16(c.from)}})
 		req := kmsg.NewPtrUpdateFeaturesRequest()
 		req.Version = 2
-		req.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: "metadata.version", MaxVersionLevel: int16(c.to), UpgradeType: c.kind}}
+		req.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{
+			{Feature: "metadata.version", MaxVersionLevel: int16(c.to), UpgradeType: c.kind},
+		}
 		r := k.c.UpdateFeatures(k.at(), req)
 		if (r.Err == nil) != c.ok || r.Err != nil && !errors.Is(r.Err, ErrInvalidUpdateVersion) {
 			t.Errorf("%d to %d by %d: %v", c.from, c.to, c.kind, r.Err)
@@ -248,7 +300,9 @@ func TestM015_a_broker_holds_the_level_back(t *testing.T) {
 	req.Features[0].MaxSupportedVersion = 30
 	k.must(k.c.RegisterBroker(k.at(), req))
 	up := kmsg.NewPtrUpdateFeaturesRequest()
-	up.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: "metadata.version", MaxVersionLevel: 31, UpgradeType: 1}}
+	up.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{
+		{Feature: "metadata.version", MaxVersionLevel: 31, UpgradeType: 1},
+	}
 	up.Version = 1
 	if r := k.c.UpdateFeatures(k.at(), up); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
 		t.Error(r.Err)
@@ -297,12 +351,14 @@ func TestM054_client_quotas(t *testing.T) {
 		alter(entity("user", "a"), op("producer_byte_rate", 1.5)),
 		alter(entity("user", "a"), op("producer_byte_rate", 1), op("producer_byte_rate", 2)),
 	} {
-		if a := r.Reply.(AlterClientQuotasReply).Entries[0]; !errors.Is(a.Err, ErrInvalidRequest) || len(r.Records) > 0 {
+		if a := r.Reply.(AlterClientQuotasReply).Entries[0]; !errors.Is(a.Err, ErrInvalidRequest) ||
+			len(r.Records) > 0 {
 			t.Errorf("%+v accepted", a)
 		}
 	}
 	remove := kmsg.AlterClientQuotasRequestEntryOp{Key: "consumer_byte_rate", Remove: true}
-	r := k.must(alter(entity("user", "a", "client-id", nil), op("producer_byte_rate", 5), op("request_percentage", 1.5), remove))
+	r := k.must(alter(entity("user", "a", "client-id", nil), op("producer_byte_rate", 5), op("request_percentage", 1.5),
+		remove))
 	if kinds(r.Records) != "ClientQuota ClientQuota" {
 		t.Error(kinds(r.Records), r.Reply)
 	}
@@ -316,10 +372,13 @@ func TestM054_client_quotas(t *testing.T) {
 		}
 		return len(out)
 	}
-	user := kmsg.DescribeClientQuotasRequestComponent{EntityType: "user", MatchType: kmsg.QuotasMatchTypeExact, Match: new("a")}
+	user := kmsg.DescribeClientQuotasRequestComponent{
+		EntityType: "user", MatchType: kmsg.QuotasMatchTypeExact, Match: new("a"),
+	}
 	def := kmsg.DescribeClientQuotasRequestComponent{EntityType: "client-id", MatchType: kmsg.QuotasMatchTypeDefault}
 	any := kmsg.DescribeClientQuotasRequestComponent{EntityType: "ip", MatchType: kmsg.QuotasMatchTypeAny}
-	if describe(false) != 2 || describe(false, user) != 1 || describe(true, user) != 0 || describe(true, user, def) != 1 || describe(true, any) != 1 {
+	if describe(false) != 2 || describe(false, user) != 1 || describe(true, user) != 0 ||
+		describe(true, user, def) != 1 || describe(true, any) != 1 {
 		t.Error("describing finds the wrong entities")
 	}
 }
@@ -340,7 +399,9 @@ func TestRevertEqualsFreshReplay(t *testing.T) {
 			switch rapid.IntRange(0, 7).Draw(rt, "what") {
 			case 0:
 				req := kmsg.NewPtrCreateTopicsRequest()
-				req.Topics = []kmsg.CreateTopicsRequestTopic{createRequest(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "name"), 2, 2)}
+				req.Topics = []kmsg.CreateTopicsRequestTopic{
+					createRequest(rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "name"), 2, 2),
+				}
 				k.apply(k.c.CreateTopics(k.at(), req))
 			case 1:
 				req := kmsg.NewPtrDeleteTopicsRequest()
@@ -350,12 +411,15 @@ func TestRevertEqualsFreshReplay(t *testing.T) {
 				fence := rapid.Bool().Draw(rt, "fence")
 				k.apply(k.heartbeat(id, func(h *kmsg.BrokerHeartbeatRequest) { h.WantFence = fence }))
 			case 3:
-				k.apply(k.c.RegisterBroker(k.at(), registration(id, byte(rapid.IntRange(1, 3).Draw(rt, "incarnation")))))
+				k.apply(k.c.RegisterBroker(k.at(),
+					registration(id, byte(rapid.IntRange(1, 3).Draw(rt, "incarnation")))))
 			case 4:
 				k.now = k.now.Add(time.Duration(rapid.IntRange(0, 10).Draw(rt, "seconds")) * time.Second)
 				k.apply(k.c.Tick(k.at()))
 			case 5:
-				k.apply(k.c.IncrementalAlterConfigs(k.at(), incremental(4, "", configOp{0, "log.retention.ms", new(rapid.SampledFrom([]string{"1", "2"}).Draw(rt, "value"))})))
+				k.apply(k.c.IncrementalAlterConfigs(k.at(), incremental(4, "", configOp{
+					0, "log.retention.ms", new(rapid.SampledFrom([]string{"1", "2"}).Draw(rt, "value")),
+				})))
 			case 6:
 				// The high watermark moves to the end of some batch.
 				committed = rapid.IntRange(committed, len(batches)).Draw(rt, "committed")
@@ -387,7 +451,8 @@ func checkPartitions(t *rapid.T, img *metadata.Image) {
 	t.Helper()
 	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
-			if len(p.ISR) == 0 && (!img.ELREnabled() || len(p.LastKnownELR) == 0) || !containsAll(p.Replicas, p.ISR) || len(p.Directories) != len(p.Replicas) {
+			if len(p.ISR) == 0 && (!img.ELREnabled() || len(p.LastKnownELR) == 0) || !containsAll(p.Replicas, p.ISR) ||
+				len(p.Directories) != len(p.Replicas) {
 				t.Fatalf("%s: %+v", topic.Name, p)
 			}
 			if p.Leader == metadata.NoLeader {

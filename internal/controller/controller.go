@@ -89,7 +89,9 @@ func New(opt Options) *Controller {
 		opt.Supported = metadata.SupportedFeature
 	}
 	img := metadata.EmptyImage()
-	return &Controller{opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, buckets: map[string]*quota.Bucket{}}
+	return &Controller{
+		opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, buckets: map[string]*quota.Bucket{},
+	}
 }
 
 // Load replaces all state by an image, as read from a snapshot at or below the high watermark.
@@ -150,7 +152,10 @@ type op struct {
 }
 
 func (c *Controller) begin(at At) *op {
-	return &op{c: c, now: at.Now, next: at.Next, delta: metadata.NewDelta(c.img), img: c.img, topics: map[string]topicSettings{}, client: at.Client}
+	return &op{
+		c: c, now: at.Now, next: at.Next, delta: metadata.NewDelta(c.img), img: c.img,
+		topics: map[string]topicSettings{}, client: at.Client,
+	}
 }
 
 // add appends records to the operation. It panics if one cannot be replayed, which is a controller bug.
@@ -187,7 +192,9 @@ func (o *op) settings(topic string) topicSettings {
 		return s
 	}
 	values := o.c.layers(o.img).Topic(o.img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
-	s := topicSettings{unclean: values.Bool("unclean.leader.election.enable"), minISR: values.Int("min.insync.replicas")}
+	s := topicSettings{
+		unclean: values.Bool("unclean.leader.election.enable"), minISR: values.Int("min.insync.replicas"),
+	}
 	o.topics[topic] = s
 	return s
 }

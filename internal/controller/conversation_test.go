@@ -163,7 +163,8 @@ func (k *cluster) describe(rec metadata.Record) string {
 		out := fmt.Sprintf("%s-%d:", name(r.TopicID), r.PartitionID)
 		if p, ok := k.c.Image().Partition(name(r.TopicID), r.PartitionID); ok {
 			after := p.Change(r)
-			out += fmt.Sprintf(" isr %v leader %d leader epoch %d partition epoch %d", after.ISR, after.Leader, after.LeaderEpoch, after.PartitionEpoch)
+			out += fmt.Sprintf(" isr %v leader %d leader epoch %d partition epoch %d", after.ISR, after.Leader,
+				after.LeaderEpoch, after.PartitionEpoch)
 			if !slices.Equal(after.Replicas, p.Replicas) {
 				out += fmt.Sprintf(" replicas %v", after.Replicas)
 			}

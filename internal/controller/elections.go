@@ -123,7 +123,8 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	rec := b.build()
 	if rec == nil || rec.Leader == metadata.LeaderUnchanged || kind == 0 && rec.Leader != p.Replicas[0] {
 		if kind == 0 {
-			return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name, p.ID)
+			return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name,
+				p.ID)
 		}
 		return errorf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is alive", topic.Name, p.ID)
 	}

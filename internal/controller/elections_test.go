@@ -32,7 +32,8 @@ func (k *cluster) inSync(topic string, id int32, members ...int32) {
 	k.t.Helper()
 	t, _ := k.c.Image().Topic(topic)
 	p := k.partition(topic, id)
-	if err := k.must(k.c.AlterPartition(k.at(), alterRequest(k, p.Leader, t.ID, p, members...))).Reply.(AlterPartitionReply).Partitions[0].Err; err != nil {
+	if err := k.must(k.c.AlterPartition(k.at(),
+		alterRequest(k, p.Leader, t.ID, p, members...))).Reply.(AlterPartitionReply).Partitions[0].Err; err != nil {
 		k.t.Fatal(err)
 	}
 }
@@ -142,7 +143,8 @@ func TestUncleanElectionsByTopic(t *testing.T) {
 	k.unfence(2)
 	k.fence(1)
 	for _, topic := range []string{"permits", "waits"} {
-		if p := k.partition(topic, 0); p.Leader != metadata.NoLeader || len(p.ISR) > 0 || !slices.Equal(p.ELR, []int32{1}) {
+		if p := k.partition(topic, 0); p.Leader != metadata.NoLeader || len(p.ISR) > 0 ||
+			!slices.Equal(p.ELR, []int32{1}) {
 			t.Fatalf("%s: %+v", topic, p)
 		}
 	}
@@ -150,13 +152,16 @@ func TestUncleanElectionsByTopic(t *testing.T) {
 	if p := k.partition("permits", 0); p.Leader != metadata.NoLeader {
 		t.Fatalf("without permission: %+v", p)
 	}
-	if err := outcomeOf(t, k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(2, "permits", configOp{kmsg.IncrementalAlterConfigOpSet, "unclean.leader.election.enable", new("true")})))); err != nil {
+	if err := outcomeOf(t, k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(2, "permits", configOp{
+		kmsg.IncrementalAlterConfigOpSet, "unclean.leader.election.enable", new("true"),
+	})))); err != nil {
 		t.Fatal(err)
 	}
 	if counts := k.pass(301*time.Second, 2, 3); counts["PartitionChangeRecord"] != 1 {
 		t.Errorf("%v", counts)
 	}
-	if p := k.partition("permits", 0); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) || p.RecoveryState != metadata.Recovering {
+	if p := k.partition("permits", 0); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) ||
+		p.RecoveryState != metadata.Recovering {
 		t.Errorf("permits: %+v", p)
 	}
 	if p := k.partition("waits", 0); p.Leader != metadata.NoLeader {
@@ -177,7 +182,8 @@ func TestDeletionWithAReplicaAway(t *testing.T) {
 	k.fence(2)
 	del := kmsg.NewPtrDeleteTopicsRequest()
 	del.TopicNames = []string{"t"}
-	if r := k.must(k.c.DeleteTopics(k.at(), del)); kinds(r.Records) != "RemoveTopic" || r.Reply.(DeleteTopicsReply).Topics[0].Err != nil {
+	if r := k.must(k.c.DeleteTopics(k.at(), del)); kinds(r.Records) != "RemoveTopic" ||
+		r.Reply.(DeleteTopicsReply).Topics[0].Err != nil {
 		t.Fatalf("%s %+v", kinds(r.Records), r.Reply)
 	}
 	next := k.topic("t", []int32{1, 2})
@@ -191,9 +197,11 @@ func TestDeletionWithAReplicaAway(t *testing.T) {
 	// Its directory assignments refer to the deleted topic ID.
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = 2, k.broker(2).Epoch
-	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dirOf(2), Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
-		{TopicID: old.ID, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: 0}}}}}}
-	if got := k.c.AssignReplicasToDirs(k.at(), req).Reply.(AssignReplicasReply).Replicas[0]; !errors.Is(got.Err, ErrUnknownTopicID) {
+	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dirOf(2),
+		Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
+			{TopicID: old.ID, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: 0}}}}}}
+	if got := k.c.AssignReplicasToDirs(k.at(), req).Reply.(AssignReplicasReply).Replicas[0]; !errors.Is(got.Err,
+		ErrUnknownTopicID) {
 		t.Errorf("%+v", got)
 	}
 }

@@ -78,7 +78,8 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 // checkFeatureUpdate validates one update. Dependencies are checked against the levels that the whole request proposes.
 func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed map[string]int16) *Error {
 	failWhole := func(format string, args ...any) *Error {
-		return errorf(ErrInvalidUpdateVersion, "The update failed for all features since the following feature had an error: "+format, args...)
+		return errorf(ErrInvalidUpdateVersion,
+			"The update failed for all features since the following feature had an error: "+format, args...)
 	}
 	fail := func(format string, args ...any) *Error {
 		return failWhole("Invalid update version %d for feature %s. "+format, append([]any{level, name}, args...)...)
@@ -123,11 +124,14 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 		return fail("Can't downgrade to a newer version.")
 	case name == metadata.FeatureKRaftVersion && level < current:
 		return fail("This feature cannot be downgraded.")
-	case name == metadata.FeatureMetadataVersion && level < current && metadata.DowngradeLosesMetadata(metadata.Level(current), metadata.Level(level)):
+	case name == metadata.FeatureMetadataVersion && level < current &&
+		metadata.DowngradeLosesMetadata(metadata.Level(current), metadata.Level(level)):
 		if kind == featureUnsafeDowngrade {
-			return failWhole("Unsupported metadata.version downgrade from %d to %d. Unsafe metadata downgrade is not supported in this version.", current, level)
+			return failWhole("Unsupported metadata.version downgrade from %d to %d. Unsafe metadata downgrade is not supported in this version.",
+				current, level)
 		}
-		return failWhole("Unsupported metadata.version downgrade from %d to %d. Refusing to perform the requested downgrade because it might delete metadata information.", current, level)
+		return failWhole("Unsupported metadata.version downgrade from %d to %d. Refusing to perform the requested downgrade because it might delete metadata information.",
+			current, level)
 	case name == metadata.FeatureELR && level > 0 && version < metadata.LevelELR:
 		return fail("It needs metadata.version %d.", metadata.LevelELR)
 	}
@@ -159,11 +163,15 @@ func (o *op) minISRForELR() []metadata.Record {
 	var recs []metadata.Record
 	cluster := metadata.ConfigResource{Type: metadata.ResourceBroker}
 	if _, ok := o.img.ConfigValue(cluster, name); !ok {
-		recs = append(recs, &metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: name, Value: new(o.c.opt.Static.String(name))})
+		recs = append(recs, &metadata.ConfigRecord{
+			ResourceType: metadata.ResourceBroker, Name: name, Value: new(o.c.opt.Static.String(name)),
+		})
 	}
 	for resource, values := range o.img.ConfigResources().All() {
 		if _, ok := values.Get(name); ok && resource.Type == metadata.ResourceBroker && resource.Name != "" {
-			recs = append(recs, &metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, ResourceName: resource.Name, Name: name})
+			recs = append(recs, &metadata.ConfigRecord{
+				ResourceType: metadata.ResourceBroker, ResourceName: resource.Name, Name: name,
+			})
 		}
 	}
 	return recs
@@ -190,7 +198,10 @@ func (c *Controller) Activate(at At, level metadata.Level) Result {
 	recs := metadata.BootstrapRecords(level)
 	for _, rec := range recs {
 		if f, ok := rec.(*metadata.FeatureLevelRecord); ok && f.Name == metadata.FeatureELR {
-			recs = append(recs, &metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas", Value: new(c.opt.Static.String("min.insync.replicas"))})
+			recs = append(recs, &metadata.ConfigRecord{
+				ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas",
+				Value: new(c.opt.Static.String("min.insync.replicas")),
+			})
 		}
 	}
 	if level >= metadata.LevelTransactions {

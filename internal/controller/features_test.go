@@ -52,7 +52,8 @@ func TestM013_all_or_nothing(t *testing.T) {
 	}
 	k := everyFeature(newCluster(t))
 	r := k.must(k.updateFeatures(2, good, featureUpdate{"transaction.version", 2, 1}))
-	if !r.Atomic || kinds(r.Records) != "FeatureLevel FeatureLevel" || k.c.Image().Feature("group.version") != 1 || k.c.Image().Feature("transaction.version") != 2 {
+	if !r.Atomic || kinds(r.Records) != "FeatureLevel FeatureLevel" || k.c.Image().Feature("group.version") != 1 ||
+		k.c.Image().Feature("transaction.version") != 2 {
 		t.Errorf("%v %s", r.Atomic, kinds(r.Records))
 	}
 }
@@ -64,41 +65,57 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 	on := featureUpdate{metadata.FeatureELR, 1, 1}
 	at := func(level int16) *cluster {
 		k := everyFeature(newCluster(t, "min.insync.replicas=2").withoutELR())
-		k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: level}})
+		k.replay([]metadata.Record{
+			&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: level},
+		})
 		return k
 	}
 	if r := at(22).updateFeatures(1, on); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
 		t.Errorf("at 22: %v", r.Err)
 	}
-	for _, together := range [][]featureUpdate{{on, {metadata.FeatureMetadataVersion, 23, 1}}, {{metadata.FeatureMetadataVersion, 23, 1}, on}} {
-		if r := at(22).updateFeatures(1, together...); r.Err != nil || kinds(r.Records) != "Config FeatureLevel FeatureLevel" {
+	for _, together := range [][]featureUpdate{
+		{on, {metadata.FeatureMetadataVersion, 23, 1}}, {{metadata.FeatureMetadataVersion, 23, 1}, on},
+	} {
+		if r := at(22).updateFeatures(1, together...); r.Err != nil ||
+			kinds(r.Records) != "Config FeatureLevel FeatureLevel" {
 			t.Errorf("22 raised to 23 with it: %v, %s", r.Err, kinds(r.Records))
 		}
 	}
 	k := at(23)
 	k.replay([]metadata.Record{
-		&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, ResourceName: "1", Name: "min.insync.replicas", Value: new("1")},
-		&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, ResourceName: "2", Name: "min.insync.replicas", Value: new("2")},
-		&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, ResourceName: "2", Name: "log.cleaner.threads", Value: new("2")},
+		&metadata.ConfigRecord{
+			ResourceType: metadata.ResourceBroker, ResourceName: "1", Name: "min.insync.replicas", Value: new("1"),
+		},
+		&metadata.ConfigRecord{
+			ResourceType: metadata.ResourceBroker, ResourceName: "2", Name: "min.insync.replicas", Value: new("2"),
+		},
+		&metadata.ConfigRecord{
+			ResourceType: metadata.ResourceBroker, ResourceName: "2", Name: "log.cleaner.threads", Value: new("2"),
+		},
 	})
 	r := k.must(k.updateFeatures(1, on))
 	if kinds(r.Records) != "Config Config Config FeatureLevel" || !r.Atomic {
 		t.Fatalf("%s", kinds(r.Records))
 	}
-	if pinned := r.Records[0].(*metadata.ConfigRecord); pinned.ResourceName != "" || pinned.Name != "min.insync.replicas" || *pinned.Value != "2" {
+	if pinned := r.Records[0].(*metadata.ConfigRecord); pinned.ResourceName != "" ||
+		pinned.Name != "min.insync.replicas" || *pinned.Value != "2" {
 		t.Errorf("%+v", pinned)
 	}
 	for i, broker := range []string{"1", "2"} {
-		if removed := r.Records[1+i].(*metadata.ConfigRecord); removed.ResourceName != broker || removed.Name != "min.insync.replicas" || removed.Value != nil {
+		if removed := r.Records[1+i].(*metadata.ConfigRecord); removed.ResourceName != broker ||
+			removed.Name != "min.insync.replicas" || removed.Value != nil {
 			t.Errorf("%+v", removed)
 		}
 	}
-	if level := r.Records[3].(*metadata.FeatureLevelRecord); level.Name != metadata.FeatureELR || level.FeatureLevel != 1 || !k.c.Image().ELREnabled() {
+	if level := r.Records[3].(*metadata.FeatureLevelRecord); level.Name != metadata.FeatureELR ||
+		level.FeatureLevel != 1 || !k.c.Image().ELREnabled() {
 		t.Errorf("%+v", level)
 	}
 	// An existing cluster-wide value is kept.
 	k = at(33)
-	k.replay([]metadata.Record{&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas", Value: new("3")}})
+	k.replay([]metadata.Record{
+		&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas", Value: new("3")},
+	})
 	if r := k.must(k.updateFeatures(1, on)); kinds(r.Records) != "FeatureLevel" {
 		t.Errorf("%s", kinds(r.Records))
 	}
@@ -109,7 +126,8 @@ func TestM017_transaction_version_down(t *testing.T) {
 	t.Parallel()
 	k := everyFeature(newCluster(t))
 	k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 2, 1}))
-	if r := k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 0, 1}); !errors.Is(r.Err, ErrInvalidUpdateVersion) || len(r.Records) > 0 {
+	if r := k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 0, 1}); !errors.Is(r.Err,
+		ErrInvalidUpdateVersion) || len(r.Records) > 0 {
 		t.Errorf("by an upgrade: %v", r.Err)
 	}
 	if level, ok := k.c.Image().Features().Get(metadata.FeatureTransaction); !ok || level != 2 {
@@ -129,10 +147,13 @@ func TestReleaseUpgradeFinalizesSupportedFeatures(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	share, kraft := featureUpdate{metadata.FeatureShare, 2, 1}, featureUpdate{metadata.FeatureKRaftVersion, 1, 1}
-	r := k.must(k.updateFeatures(2, featureUpdate{metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1}, kraft, share))
+	r := k.must(k.updateFeatures(2, featureUpdate{
+		metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1,
+	}, kraft, share))
 	img, skipped := k.c.Image(), r.Reply.(UpdateFeaturesReply).Skipped
 	if img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureShare) != 0 || len(skipped) != 1 {
-		t.Errorf("records %s, skipped %v; want kraft.version raised and share.version skipped", kinds(r.Records), skipped)
+		t.Errorf("records %s, skipped %v; want kraft.version raised and share.version skipped", kinds(r.Records),
+			skipped)
 	}
 	for _, u := range []featureUpdate{share, {metadata.FeatureKRaftVersion, 0, 2}} {
 		if r := k.updateFeatures(2, u); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
@@ -166,7 +187,8 @@ func TestTurningELROffStrandsNoPartition(t *testing.T) {
 	k.fence(1)
 	k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureELR, 0, 2}))
 	k.unfence(1)
-	if lost, led := k.partition("t", 0), k.partition("t", 1); lost.Leader != 1 || len(lost.ELR)+len(led.ELR) > 0 || len(led.ISR) != 1 || led.ISR[0] != 3 {
+	if lost, led := k.partition("t", 0), k.partition("t", 1); lost.Leader != 1 || len(lost.ELR)+len(led.ELR) > 0 ||
+		len(led.ISR) != 1 || led.ISR[0] != 3 {
 		t.Errorf("%+v, %+v", lost, led)
 	}
 }

@@ -50,8 +50,12 @@ func (k *cluster) withoutELR() *cluster {
 func (k *cluster) assignDirectory(broker int32, epoch int64, topic, dir kafka.UUID, partition int32) Result {
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = broker, epoch
-	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dir, Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
-		{TopicID: topic, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: partition}}}}}}
+	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dir,
+		Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
+			{
+				TopicID:    topic,
+				Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: partition}},
+			}}}}
 	return k.c.AssignReplicasToDirs(k.at(), req)
 }
 
@@ -99,7 +103,9 @@ func registration(id int32, incarnation byte) *kmsg.BrokerRegistrationRequest {
 	req.IncarnationID = kafka.UUID{0: incarnation, 1: byte(id)}
 	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: "PLAINTEXT", Host: "b", Port: 9092}}
 	for _, f := range metadata.SupportedFeatures() {
-		feature := kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max}
+		feature := kmsg.BrokerRegistrationRequestFeature{
+			Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max,
+		}
 		if f.Name == metadata.FeatureMetadataVersion {
 			req.Features = slices.Insert(req.Features, 0, feature) // tests expect it first
 		} else {
@@ -147,7 +153,8 @@ func (k *cluster) topic(name string, replicas ...[]int32) *metadata.Topic {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: -1, ReplicationFactor: -1}
 	for i, r := range replicas {
-		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: r})
+		t.ReplicaAssignment = append(t.ReplicaAssignment,
+			kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: r})
 	}
 	req.Topics = append(req.Topics, t)
 	r := k.must(k.c.CreateTopics(k.at(), req))

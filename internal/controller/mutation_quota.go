@@ -25,12 +25,14 @@ const idleBuckets = 1000
 // mutationQuota resolves a client's quota in Kafka's precedence order and returns its bucket name. Under a default
 // quota, each user or client ID has its own bucket.
 func mutationQuota(img *metadata.Image, client *Client) (rate float64, name string, limited bool) {
-	user, id := metadata.QuotaEntity{EntityType: "user", EntityName: &client.User}, metadata.QuotaEntity{EntityType: "client-id", EntityName: &client.ID}
+	user, id := metadata.QuotaEntity{EntityType: "user", EntityName: &client.User},
+		metadata.QuotaEntity{EntityType: "client-id", EntityName: &client.ID}
 	anyUser, anyID := metadata.QuotaEntity{EntityType: "user"}, metadata.QuotaEntity{EntityType: "client-id"}
 	type entity = []metadata.QuotaEntity
 	for _, candidate := range []struct{ quota, counted entity }{
 		{entity{user, id}, entity{user, id}}, {entity{user, anyID}, entity{user, id}}, {entity{user}, entity{user}},
-		{entity{anyUser, id}, entity{user, id}}, {entity{anyUser, anyID}, entity{user, id}}, {entity{anyUser}, entity{user}},
+		{entity{anyUser, id}, entity{user, id}}, {entity{anyUser, anyID}, entity{user, id}},
+		{entity{anyUser}, entity{user}},
 		{entity{id}, entity{id}}, {entity{anyID}, entity{id}},
 	} {
 		if rate, ok := img.ClientQuota(candidate.quota, mutationRate); ok {
@@ -50,7 +52,8 @@ func (c *Controller) bucket(now time.Time, client *Client) (b *quota.Bucket, lim
 	if !limited {
 		return nil, false
 	}
-	most := rate * float64(c.opt.Static.Int("controller.quota.window.num")) * c.opt.Static.Duration("controller.quota.window.size.seconds").Seconds()
+	most := rate * float64(c.opt.Static.Int("controller.quota.window.num")) * c.opt.Static.Duration(
+		"controller.quota.window.size.seconds").Seconds()
 	b = c.buckets[name]
 	if b == nil {
 		if len(c.buckets) >= idleBuckets {
@@ -65,7 +68,8 @@ func (c *Controller) bucket(now time.Time, client *Client) (b *quota.Bucket, lim
 
 // forgetBuckets evicts the buckets that have no debt and have been idle for a full quota window.
 func (c *Controller) forgetBuckets(now time.Time) {
-	window := saturate.Duration(c.opt.Static.Long("controller.quota.window.num"), c.opt.Static.Duration("controller.quota.window.size.seconds"))
+	window := saturate.Duration(c.opt.Static.Long("controller.quota.window.num"),
+		c.opt.Static.Duration("controller.quota.window.size.seconds"))
 	for name, b := range c.buckets {
 		if b.Tokens() >= 0 && now.Sub(b.LastRefill()) > window {
 			delete(c.buckets, name)

@@ -45,8 +45,10 @@ type partitionChange struct {
 }
 
 func newPartitionChange(topic kafka.UUID, p *metadata.Partition) *partitionChange {
-	b := &partitionChange{topic: topic, p: p, isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas, adding: p.AddingReplicas,
-		dirs: map[int32]kafka.UUID{}, recovery: p.RecoveryState, how: electOnline, targetELR: p.ELR, targetLast: p.LastKnownELR}
+	b := &partitionChange{topic: topic, p: p, isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas,
+		adding: p.AddingReplicas,
+		dirs:   map[int32]kafka.UUID{}, recovery: p.RecoveryState, how: electOnline, targetELR: p.ELR,
+		targetLast: p.LastKnownELR}
 	for i, replica := range p.Replicas {
 		if i < len(p.Directories) {
 			b.dirs[replica] = p.Directories[i]
@@ -129,7 +131,8 @@ func (b *partitionChange) fillELR() {
 	}
 	var elr []int32
 	for _, id := range slices.Concat(b.p.ELR, b.p.ISR) {
-		if slices.Contains(b.replicas, id) && !slices.Contains(b.isr, id) && !slices.Contains(b.unclean, id) && !slices.Contains(elr, id) {
+		if slices.Contains(b.replicas, id) && !slices.Contains(b.isr, id) && !slices.Contains(b.unclean, id) &&
+			!slices.Contains(elr, id) {
 			elr = append(elr, id)
 		}
 	}
@@ -162,7 +165,8 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 				return id, true
 			}
 		}
-		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && slices.Contains(b.replicas, b.targetLast[0]) && b.mayLead(b.targetLast[0]) {
+		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && slices.Contains(b.replicas, b.targetLast[0]) &&
+			b.mayLead(b.targetLast[0]) {
 			// Electing a sole replica cannot lose data relative to another. Kafka still counts it as unclean, which on
 			// a single node would raise an alert for every partition after every crash.
 			b.isr = []int32{b.targetLast[0]}
@@ -243,8 +247,10 @@ func (b *partitionChange) placeReplicas(rec *metadata.PartitionChangeRecord) {
 }
 
 func (b *partitionChange) isNothing(rec *metadata.PartitionChangeRecord) bool {
-	return rec.ISR == nil && rec.Leader == metadata.LeaderUnchanged && rec.Replicas == nil && rec.RemovingReplicas == nil && rec.AddingReplicas == nil &&
-		rec.LeaderRecoveryState == -1 && rec.EligibleLeaderReplicas == nil && rec.LastKnownELR == nil && rec.Directories == nil
+	return rec.ISR == nil && rec.Leader == metadata.LeaderUnchanged && rec.Replicas == nil &&
+		rec.RemovingReplicas == nil && rec.AddingReplicas == nil &&
+		rec.LeaderRecoveryState == -1 && rec.EligibleLeaderReplicas == nil && rec.LastKnownELR == nil &&
+		rec.Directories == nil
 }
 
 // change returns a partitionChange configured from the operation's image. Broker gone is treated as inactive and broker

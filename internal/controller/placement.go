@@ -104,7 +104,8 @@ func (p *placer) check(replicas int) *Error {
 	case p.unfenced == 0:
 		return errorf(ErrInvalidReplicationFactor, "all brokers are fenced or shutting down")
 	case replicas > p.usable:
-		return errorf(ErrInvalidReplicationFactor, "replication factor %d, but only %d usable brokers", replicas, p.usable)
+		return errorf(ErrInvalidReplicationFactor, "replication factor %d, but only %d usable brokers", replicas,
+			p.usable)
 	}
 	return nil
 }
@@ -144,7 +145,9 @@ func (p *placer) shuffle() {
 	p.random.Shuffle(len(p.racks), func(i, j int) { p.racks[i], p.racks[j] = p.racks[j], p.racks[i] })
 	for _, r := range p.racks {
 		for _, list := range []*ring{&r.unfenced, &r.fenced} {
-			p.random.Shuffle(len(list.brokers), func(i, j int) { list.brokers[i], list.brokers[j] = list.brokers[j], list.brokers[i] })
+			p.random.Shuffle(len(list.brokers), func(i, j int) {
+				list.brokers[i], list.brokers[j] = list.brokers[j], list.brokers[i]
+			})
 		}
 	}
 }

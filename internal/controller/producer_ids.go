@@ -22,7 +22,9 @@ func (c *Controller) AllocateProducerIDs(at At, req *kmsg.AllocateProducerIDsReq
 		return failed(err)
 	}
 	start := o.img.NextProducerID()
-	o.add(&metadata.ProducerIDsRecord{BrokerID: req.BrokerID, BrokerEpoch: req.BrokerEpoch, NextProducerID: start + ProducerIDBlock})
+	o.add(&metadata.ProducerIDsRecord{
+		BrokerID: req.BrokerID, BrokerEpoch: req.BrokerEpoch, NextProducerID: start + ProducerIDBlock,
+	})
 	return o.result(true, AllocateProducerIDsReply{start, ProducerIDBlock})
 }
 
@@ -32,14 +34,22 @@ func (c *Controller) RegisterController(at At, req *kmsg.ControllerRegistrationR
 	if o.img.MetadataVersion() < metadata.LevelControllerRecords {
 		return failed(errorf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelControllerRecords))
 	}
-	rec := &metadata.RegisterControllerRecord{ControllerID: req.ControllerID, IncarnationID: req.IncarnationID, ZkMigrationReady: req.ZkMigrationReady}
+	rec := &metadata.RegisterControllerRecord{
+		ControllerID: req.ControllerID, IncarnationID: req.IncarnationID, ZkMigrationReady: req.ZkMigrationReady,
+	}
 	for _, l := range req.Listeners {
-		rec.EndPoints = append(rec.EndPoints, metadata.Endpoint{Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: l.SecurityProtocol})
+		rec.EndPoints = append(rec.EndPoints, metadata.Endpoint{
+			Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: l.SecurityProtocol,
+		})
 	}
 	for _, f := range req.Features {
-		rec.Features = append(rec.Features, metadata.FeatureRange{Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion})
-		if level := o.img.Feature(f.Name); f.Name != metadata.FeatureKRaftVersion && (level < f.MinSupportedVersion || level > f.MaxSupportedVersion) {
-			return failed(errorf(ErrUnsupportedVersion, "%s is at level %d, the controller supports %d to %d", f.Name, level, f.MinSupportedVersion, f.MaxSupportedVersion))
+		rec.Features = append(rec.Features, metadata.FeatureRange{
+			Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion,
+		})
+		if level := o.img.Feature(f.Name); f.Name != metadata.FeatureKRaftVersion &&
+			(level < f.MinSupportedVersion || level > f.MaxSupportedVersion) {
+			return failed(errorf(ErrUnsupportedVersion, "%s is at level %d, the controller supports %d to %d", f.Name,
+				level, f.MinSupportedVersion, f.MaxSupportedVersion))
 		}
 	}
 	o.add(rec)

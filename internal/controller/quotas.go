@@ -27,7 +27,10 @@ const (
 	wholeInt
 )
 
-var clientQuotaKeys = map[string]quotaKind{"producer_byte_rate": wholeLong, "consumer_byte_rate": wholeLong, "request_percentage": anyNumber, "controller_mutation_rate": anyNumber}
+var clientQuotaKeys = map[string]quotaKind{
+	"producer_byte_rate": wholeLong, "consumer_byte_rate": wholeLong, "request_percentage": anyNumber,
+	"controller_mutation_rate": anyNumber,
+}
 
 var addressQuotaKeys = map[string]quotaKind{"connection_creation_rate": wholeInt}
 
@@ -78,7 +81,8 @@ func checkQuotaEntity(entity []metadata.QuotaEntity) *Error {
 		}
 	}
 	if types["ip"] && len(types) > 1 {
-		return errorf(ErrInvalidRequest, "Invalid quota entity combination, IP entity should not be combined with User or ClientId")
+		return errorf(ErrInvalidRequest,
+			"Invalid quota entity combination, IP entity should not be combined with User or ClientId")
 	}
 	return nil
 }
@@ -144,29 +148,35 @@ func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 
 // DescribeClientQuotas lists the quotas of an image whose entity matches every component; with Strict, entities
 // with other parts do not match.
-func DescribeClientQuotas(image *metadata.Image, req *kmsg.DescribeClientQuotasRequest) ([]*metadata.ClientQuota, *Error) {
+func DescribeClientQuotas(
+	image *metadata.Image, req *kmsg.DescribeClientQuotasRequest,
+) ([]*metadata.ClientQuota, *Error) {
 	types := map[string]bool{}
 	for _, m := range req.Components {
 		switch named := m.Match != nil; {
 		case m.EntityType == "":
 			return nil, errorf(ErrInvalidRequest, "Invalid empty entity type.")
 		case types[m.EntityType]:
-			return nil, errorf(ErrInvalidRequest, "Entity type %s cannot appear more than once in the filter.", m.EntityType)
+			return nil, errorf(ErrInvalidRequest, "Entity type %s cannot appear more than once in the filter.",
+				m.EntityType)
 		case !slices.Contains(quotaEntityTypes, m.EntityType):
 			return nil, errorf(ErrUnsupportedVersion, "Unsupported entity type %s", m.EntityType)
 		case m.MatchType == kmsg.QuotasMatchTypeExact && !named:
 			return nil, errorf(ErrInvalidRequest, "Request specified MATCH_TYPE_EXACT, but set match string to null.")
 		case m.MatchType == kmsg.QuotasMatchTypeDefault && named:
-			return nil, errorf(ErrInvalidRequest, "Request specified MATCH_TYPE_DEFAULT, but also specified a match string.")
+			return nil, errorf(ErrInvalidRequest,
+				"Request specified MATCH_TYPE_DEFAULT, but also specified a match string.")
 		case m.MatchType == kmsg.QuotasMatchTypeAny && named:
-			return nil, errorf(ErrInvalidRequest, "Request specified MATCH_TYPE_SPECIFIED, but also specified a match string.")
+			return nil, errorf(ErrInvalidRequest,
+				"Request specified MATCH_TYPE_SPECIFIED, but also specified a match string.")
 		case m.MatchType < kmsg.QuotasMatchTypeExact || m.MatchType > kmsg.QuotasMatchTypeAny:
 			return nil, errorf(ErrInvalidRequest, "Unknown match type %d", m.MatchType)
 		}
 		types[m.EntityType] = true
 	}
 	if types["ip"] && len(types) > 1 {
-		return nil, errorf(ErrInvalidRequest, "Invalid entity filter component combination. IP filter component should not be used with user or clientId filter component.")
+		return nil,
+			errorf(ErrInvalidRequest, "Invalid entity filter component combination. IP filter component should not be used with user or clientId filter component.")
 	}
 	var out []*metadata.ClientQuota
 	for _, q := range image.ClientQuotas().All() {

@@ -45,7 +45,8 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 		return err
 	}
 	if factor := len(p.Replicas) - len(p.RemovingReplicas); fixedFactor && len(target) != factor {
-		return errorf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor, len(target))
+		return errorf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor,
+			len(target))
 	}
 	if !p.Reassigning() && slices.Equal(target, p.Replicas) {
 		return nil
@@ -100,7 +101,8 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	b.adding, b.removing = nil, nil
 	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
 	if len(b.isr) == 0 && !eligible && b.how != electUnclean {
-		return errorf(ErrInvalidReplicaAssignment, "no original replica is in the ISR, and unclean.leader.election.enable is false")
+		return errorf(ErrInvalidReplicaAssignment,
+			"no original replica is in the ISR, and unclean.leader.election.enable is false")
 	}
 	if rec := b.build(); rec != nil {
 		o.add(rec)

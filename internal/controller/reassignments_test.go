@@ -16,8 +16,11 @@ func TestM052_reassignments(t *testing.T) {
 	t.Parallel()
 	move := func(k *cluster, target ...int32) error {
 		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: target}}}}
-		if err := k.must(k.c.AlterPartitionAssignments(k.at(), req)).Reply.(AlterReassignmentsReply).Partitions[0].Err; err != nil {
+		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{
+			{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: target}}},
+		}
+		if err := k.must(k.c.AlterPartitionAssignments(k.at(),
+			req)).Reply.(AlterReassignmentsReply).Partitions[0].Err; err != nil {
 			return err
 		}
 		return nil
@@ -40,10 +43,22 @@ func TestM052_reassignments(t *testing.T) {
 		leader   int32
 		bumped   bool
 	}{
-		{[]int32{1, 2, 3}, []int32{3, 4, 5}, "[3 4 5 1 2] adding [4 5] removing [1 2] isr [1 2 3]", []int32{1, 4}, []int32{1, 4, 5}, "[3 4 5] adding [] removing [] isr [4 5]", 4, true},
-		{[]int32{1, 2, 3}, []int32{3, 4}, "[3 4 1 2] adding [4] removing [1 2] isr [1 2 3]", []int32{1, 4}, []int32{1, 3, 4}, "[3 4] adding [] removing [] isr [3 4]", 3, true},
-		{[]int32{1, 2}, []int32{2, 1}, "[2 1] adding [] removing [] isr [1 2]", nil, nil, "[2 1] adding [] removing [] isr [1 2]", 1, false},
-		{[]int32{1, 2, 3}, []int32{1, 2}, "[1 2] adding [] removing [] isr [1 2]", nil, nil, "[1 2] adding [] removing [] isr [1 2]", 1, true},
+		{
+			[]int32{1, 2, 3}, []int32{3, 4, 5}, "[3 4 5 1 2] adding [4 5] removing [1 2] isr [1 2 3]", []int32{1, 4},
+			[]int32{1, 4, 5}, "[3 4 5] adding [] removing [] isr [4 5]", 4, true,
+		},
+		{
+			[]int32{1, 2, 3}, []int32{3, 4}, "[3 4 1 2] adding [4] removing [1 2] isr [1 2 3]", []int32{1, 4},
+			[]int32{1, 3, 4}, "[3 4] adding [] removing [] isr [3 4]", 3, true,
+		},
+		{
+			[]int32{1, 2}, []int32{2, 1}, "[2 1] adding [] removing [] isr [1 2]", nil, nil,
+			"[2 1] adding [] removing [] isr [1 2]", 1, false,
+		},
+		{
+			[]int32{1, 2, 3}, []int32{1, 2}, "[1 2] adding [] removing [] isr [1 2]", nil, nil,
+			"[1 2] adding [] removing [] isr [1 2]", 1, true,
+		},
 	} {
 		k := newCluster(t)
 		k.start(1, 2, 3, 4, 5)
@@ -76,7 +91,8 @@ func TestM052_reassignments(t *testing.T) {
 	if err := move(k, 3, 4, 5); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.c.ListPartitionReassignments(kmsg.NewPtrListPartitionReassignmentsRequest()); len(got) != 1 || got[0].Topic != "t" {
+	if got := k.c.ListPartitionReassignments(kmsg.NewPtrListPartitionReassignmentsRequest()); len(got) != 1 ||
+		got[0].Topic != "t" {
 		t.Error(got)
 	}
 	if err := move(k); err != nil || state(k) != "[3 1 2] adding [] removing [] isr [1 2 3]" {
@@ -85,7 +101,8 @@ func TestM052_reassignments(t *testing.T) {
 	if got := k.c.ListPartitionReassignments(kmsg.NewPtrListPartitionReassignmentsRequest()); len(got) != 0 {
 		t.Error(got)
 	}
-	if err := errors.Join(move(k, 3, 4, 5), move(k, 1, 4)); err != nil || state(k) != "[1 4 2 3 5] adding [4] removing [2 3 5] isr [1 2 3]" {
+	if err := errors.Join(move(k, 3, 4, 5), move(k, 1, 4)); err != nil ||
+		state(k) != "[1 4 2 3 5] adding [4] removing [2 3 5] isr [1 2 3]" {
 		t.Error(err, state(k))
 	}
 }
@@ -103,8 +120,11 @@ func TestCancelKeepsAnEligibleReplica(t *testing.T) {
 		moving.AddingReplicas, moving.EligibleLeaderReplicas = []int32{2, 3}, []int32{eligible}
 		k.replay([]metadata.Record{moving})
 		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{}}}}
-		if err := k.must(k.c.AlterPartitionAssignments(k.at(), req)).Reply.(AlterReassignmentsReply).Partitions[0].Err; (err != nil) != refused {
+		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{
+			{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{}}},
+		}
+		if err := k.must(k.c.AlterPartitionAssignments(k.at(),
+			req)).Reply.(AlterReassignmentsReply).Partitions[0].Err; (err != nil) != refused {
 			t.Errorf("%d is eligible: %v, %+v", eligible, err, k.partition("t", 0))
 		}
 	}

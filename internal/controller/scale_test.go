@@ -31,7 +31,9 @@ func BenchmarkFence(b *testing.B) {
 
 // BenchmarkDecodePartition is the cost of reading one partition record.
 func BenchmarkDecodePartition(b *testing.B) {
-	rec := &metadata.PartitionRecord{Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Directories: make([]kafka.UUID, 3)}
+	rec := &metadata.PartitionRecord{
+		Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Directories: make([]kafka.UUID, 3),
+	}
 	value, err := metadata.AppendRecord(nil, rec, 2)
 	if err != nil {
 		b.Fatal(err)
@@ -54,7 +56,8 @@ func TestHundredThousandPartitions(t *testing.T) {
 		req.Topics = []kmsg.CreateTopicsRequestTopic{createRequest(name, partitions, 3)}
 		since := time.Now()
 		r := k.must(k.c.CreateTopics(k.at(), req))
-		if made := r.Reply.(CreateTopicsReply).Topics[0]; made.Err != nil || len(r.Records) != int(partitions)+1 || !r.Atomic {
+		if made := r.Reply.(CreateTopicsReply).Topics[0]; made.Err != nil || len(r.Records) != int(partitions)+1 ||
+			!r.Atomic {
 			t.Fatalf("%s: %v, %d records", name, made.Err, len(r.Records))
 		}
 		return time.Since(since)
@@ -63,7 +66,10 @@ func TestHundredThousandPartitions(t *testing.T) {
 		id := kafka.UUID{0: 1, 1: byte(i)}
 		recs := []metadata.Record{&metadata.TopicRecord{Name: fmt.Sprint("t", i), TopicID: id}}
 		for p := range int32(1000) {
-			recs = append(recs, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Leader: 1, Directories: []kafka.UUID{dirOf(1), dirOf(2), dirOf(3)}})
+			recs = append(recs, &metadata.PartitionRecord{
+				PartitionID: p, TopicID: id, Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Leader: 1,
+				Directories: []kafka.UUID{dirOf(1), dirOf(2), dirOf(3)},
+			})
 		}
 		k.replay(recs)
 	}
@@ -102,6 +108,7 @@ func TestHundredThousandPartitions(t *testing.T) {
 		t.Errorf("%d partitions", partitions)
 	}
 	t.Logf("9,000 partitions by one request: %v; a snapshot of %d partitions, %d records of %d bytes: loaded in %v, %d MB of memory",
-		whole.Round(time.Millisecond), partitions, len(values), size, load.Round(time.Millisecond), (int64(after.HeapAlloc)-int64(before.HeapAlloc))>>20)
+		whole.Round(time.Millisecond), partitions, len(values), size, load.Round(time.Millisecond),
+		(int64(after.HeapAlloc)-int64(before.HeapAlloc))>>20)
 	runtime.KeepAlive(values)
 }

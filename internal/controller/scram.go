@@ -61,7 +61,8 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 	}
 	for i := range req.Deletions {
 		d := &req.Deletions[i]
-		add(d.Name, &metadata.RemoveUserScramCredentialRecord{Name: d.Name, Mechanism: d.Mechanism}, o.checkScramDeletion(d))
+		add(d.Name, &metadata.RemoveUserScramCredentialRecord{Name: d.Name, Mechanism: d.Mechanism},
+			o.checkScramDeletion(d))
 	}
 	for i := range req.Upsertions {
 		u := &req.Upsertions[i]
@@ -149,7 +150,9 @@ type DescribedScramUser struct {
 
 // DescribeUserScramCredentials returns one result per requested user, in request order. If no users are given, it
 // returns all, sorted by name.
-func DescribeUserScramCredentials(image *metadata.Image, req *kmsg.DescribeUserSCRAMCredentialsRequest) []DescribedScramUser {
+func DescribeUserScramCredentials(
+	image *metadata.Image, req *kmsg.DescribeUserSCRAMCredentialsRequest,
+) []DescribedScramUser {
 	found := map[string][]ScramCredential{}
 	var all, users []string
 	for key, rec := range image.ScramCredentials().All() {
@@ -172,7 +175,9 @@ func DescribeUserScramCredentials(image *metadata.Image, req *kmsg.DescribeUserS
 		one := DescribedScramUser{User: user, Credentials: found[user]}
 		switch {
 		case times[user] > 1:
-			one.Credentials, one.Err = nil, errorf(ErrDuplicateResource, "Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
+			one.Credentials, one.Err = nil,
+				errorf(ErrDuplicateResource,
+					"Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
 		case len(found[user]) == 0:
 			one.Err = errorf(ErrResourceNotFound, "Attempt to describe a user credential that does not exist: %s", user)
 		}

@@ -17,7 +17,10 @@ import (
 )
 
 func scramUp(user string, mechanism int8, iterations int32) kmsg.AlterUserSCRAMCredentialsRequestUpsertion {
-	return kmsg.AlterUserSCRAMCredentialsRequestUpsertion{Name: user, Mechanism: mechanism, Iterations: iterations, Salt: []byte("salt"), SaltedPassword: []byte("salted")}
+	return kmsg.AlterUserSCRAMCredentialsRequestUpsertion{
+		Name: user, Mechanism: mechanism, Iterations: iterations, Salt: []byte("salt"),
+		SaltedPassword: []byte("salted"),
+	}
 }
 
 func scramDown(user string, mechanism int8) kmsg.AlterUserSCRAMCredentialsRequestDeletion {
@@ -28,7 +31,9 @@ func scramDown(user string, mechanism int8) kmsg.AlterUserSCRAMCredentialsReques
 func TestM054_scram_credentials(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	alter := func(ups []kmsg.AlterUserSCRAMCredentialsRequestUpsertion, downs ...kmsg.AlterUserSCRAMCredentialsRequestDeletion) Result {
+	alter := func(
+		ups []kmsg.AlterUserSCRAMCredentialsRequestUpsertion, downs ...kmsg.AlterUserSCRAMCredentialsRequestDeletion,
+	) Result {
 		req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
 		req.Upsertions, req.Deletions = ups, downs
 		return k.c.AlterUserScramCredentials(k.at(), req)
@@ -53,16 +58,21 @@ func TestM054_scram_credentials(t *testing.T) {
 		{"deleted twice", alter(nil, scramDown("there", 1), scramDown("there", 1)), ErrDuplicateResource},
 		{"another's mechanism deleted", alter(nil, scramDown("there", 2)), ErrResourceNotFound},
 		{"nobody deleted", alter(nil, scramDown("nobody", 1)), ErrResourceNotFound},
-		{"unknown deleted, and set", alter(ups{scramUp("nobody", 1, 4096)}, scramDown("nobody", 1)), ErrResourceNotFound},
+		{
+			"unknown deleted, and set", alter(ups{scramUp("nobody", 1, 4096)}, scramDown("nobody", 1)),
+			ErrResourceNotFound,
+		},
 		{"no name deleted", alter(nil, scramDown("", 1)), ErrUnacceptableCredential},
 		{"mechanism deleted", alter(nil, scramDown("there", 5)), ErrUnsupportedSASLMechanism},
 	} {
-		if users := c.r.Reply.(AlterScramReply).Users; len(users) != 1 || !errors.Is(users[0].Err, c.err) || len(c.r.Records) != 0 {
+		if users := c.r.Reply.(AlterScramReply).Users; len(users) != 1 || !errors.Is(users[0].Err, c.err) ||
+			len(c.r.Records) != 0 {
 			t.Errorf("%s: %+v, %s", c.what, users, kinds(c.r.Records))
 		}
 	}
 	r := k.must(alter(ups{scramUp("b", 2, 16384), scramUp("c", 1, 1)}, scramDown("there", 1)))
-	if kinds(r.Records) != "RemoveUserScramCredential UserScramCredential" || !r.Atomic || len(r.Reply.(AlterScramReply).Users) != 3 {
+	if kinds(r.Records) != "RemoveUserScramCredential UserScramCredential" || !r.Atomic ||
+		len(r.Reply.(AlterScramReply).Users) != 3 {
 		t.Errorf("good and bad: %s %+v", kinds(r.Records), r.Reply)
 	}
 	sign := func(text string) []byte {
@@ -72,11 +82,13 @@ func TestM054_scram_credentials(t *testing.T) {
 	}
 	stored := sha512.Sum512(sign("Client Key"))
 	b, _ := k.c.Image().ScramCredentials().Get(metadata.ScramKey{User: "b", Mechanism: 2})
-	if b == nil || !bytes.Equal(b.StoredKey, stored[:]) || !bytes.Equal(b.ServerKey, sign("Server Key")) || string(b.Salt) != "salt" || b.Iterations != 16384 {
+	if b == nil || !bytes.Equal(b.StoredKey, stored[:]) || !bytes.Equal(b.ServerKey, sign("Server Key")) ||
+		string(b.Salt) != "salt" || b.Iterations != 16384 {
 		t.Errorf("%+v", b)
 	}
 	k.must(alter(ups{scramUp("b", 1, 4096)}))
-	if b, _ := k.c.Image().ScramCredentials().Get(metadata.ScramKey{User: "b", Mechanism: 1}); b == nil || len(b.StoredKey) != sha256.Size {
+	if b, _ := k.c.Image().ScramCredentials().Get(metadata.ScramKey{User: "b", Mechanism: 1}); b == nil ||
+		len(b.StoredKey) != sha256.Size {
 		t.Errorf("%+v", b)
 	}
 	describe := func(users ...string) string {
@@ -102,14 +114,17 @@ func TestM054_scram_credentials(t *testing.T) {
 		t.Error(got)
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: 10}})
-	if users := alter(ups{scramUp("a", 1, 4096)}).Reply.(AlterScramReply).Users; !errors.Is(users[0].Err, ErrUnsupportedVersion) {
+	if users := alter(ups{scramUp("a", 1, 4096)}).Reply.(AlterScramReply).Users; !errors.Is(users[0].Err,
+		ErrUnsupportedVersion) {
 		t.Errorf("level 10: %+v", users)
 	}
 }
 
 func rule(kind, pattern int8, name, principal, host string, operation, permission int8) kmsg.CreateACLsRequestCreation {
-	return kmsg.CreateACLsRequestCreation{ResourceType: kmsg.ACLResourceType(kind), ResourcePatternType: kmsg.ACLResourcePatternType(pattern), ResourceName: name,
-		Principal: principal, Host: host, Operation: kmsg.ACLOperation(operation), PermissionType: kmsg.ACLPermissionType(permission)}
+	return kmsg.CreateACLsRequestCreation{ResourceType: kmsg.ACLResourceType(kind),
+		ResourcePatternType: kmsg.ACLResourcePatternType(pattern), ResourceName: name,
+		Principal: principal, Host: host, Operation: kmsg.ACLOperation(operation),
+		PermissionType: kmsg.ACLPermissionType(permission)}
 }
 
 // ACLs: validation errors, deduplication on create, filter matching, and a single removal when two filters match.
@@ -151,8 +166,10 @@ func TestM054_acls(t *testing.T) {
 		}
 	}
 	good := []kmsg.CreateACLsRequestCreation{
-		rule(2, 3, "topic", user, all, 3, 3), rule(2, 4, "to", user, "10.0.0.0/8", 3, 2), rule(2, 3, "*", "User:*", all, 2, 3), rule(2, 3, "to", user, "2001:db8::/32", 4, 3),
-		rule(3, 3, "topic", user, all, 3, 3), rule(4, 3, "kafka-cluster", "User:b", all, 7, 3), rule(7, 3, user, "User:b", all, 13, 3),
+		rule(2, 3, "topic", user, all, 3, 3), rule(2, 4, "to", user, "10.0.0.0/8", 3, 2),
+		rule(2, 3, "*", "User:*", all, 2, 3), rule(2, 3, "to", user, "2001:db8::/32", 4, 3),
+		rule(3, 3, "topic", user, all, 3, 3), rule(4, 3, "kafka-cluster", "User:b", all, 7, 3),
+		rule(7, 3, user, "User:b", all, 13, 3),
 	}
 	r := k.must(create(append(slices.Clone(good), good[0], rule(2, 3, "", user, all, 3, 3))...))
 	if len(r.Records) != len(good) || !r.Atomic {
@@ -163,7 +180,8 @@ func TestM054_acls(t *testing.T) {
 			t.Errorf("item %d: %v", i, err)
 		}
 	}
-	if r := create(good...); len(r.Records) != 0 || slices.ContainsFunc(r.Reply.(CreateACLsReply).Errs, func(err *Error) bool { return err != nil }) {
+	if r := create(good...); len(r.Records) != 0 ||
+		slices.ContainsFunc(r.Reply.(CreateACLsReply).Errs, func(err *Error) bool { return err != nil }) {
 		t.Errorf("there already: %s %+v", kinds(r.Records), r.Reply)
 	}
 	for _, c := range []struct {
@@ -175,7 +193,8 @@ func TestM054_acls(t *testing.T) {
 		{ACLFilter{ResourceType: 2, PatternType: 3, Operation: 1, PermissionType: 1}, 3},
 		{ACLFilter{ResourceType: 2, PatternType: 4, Operation: 1, PermissionType: 1}, 1},
 		{ACLFilter{ResourceType: 2, PatternType: 2, Operation: 1, PermissionType: 1}, 4},
-		{ACLFilter{ResourceType: 2, ResourceName: new("topic"), PatternType: 2, Operation: 1, PermissionType: 1}, 3}, // itself, the prefix, *
+		// itself, the prefix, *
+		{ACLFilter{ResourceType: 2, ResourceName: new("topic"), PatternType: 2, Operation: 1, PermissionType: 1}, 3},
 		{ACLFilter{ResourceType: 2, ResourceName: new("topic"), PatternType: 1, Operation: 1, PermissionType: 1}, 1},
 		{ACLFilter{ResourceType: 2, ResourceName: new("to"), PatternType: 1, Operation: 1, PermissionType: 1}, 2},
 		{ACLFilter{ResourceType: 2, ResourceName: new("to"), PatternType: 4, Operation: 1, PermissionType: 1}, 1},
@@ -197,11 +216,13 @@ func TestM054_acls(t *testing.T) {
 	}
 	r = k.must(k.c.DeleteACLs(k.at(), del))
 	matched := r.Reply.(DeleteACLsReply).Matched
-	if len(matched) != 3 || len(matched[0]) != 3 || len(matched[1]) != 3 || len(matched[2]) != 0 || len(r.Records) != 4 || k.c.Image().ACLs().Len() != 3 {
+	if len(matched) != 3 || len(matched[0]) != 3 || len(matched[1]) != 3 || len(matched[2]) != 0 ||
+		len(r.Records) != 4 || k.c.Image().ACLs().Len() != 3 {
 		t.Errorf("%s: %+v, %d are left", kinds(r.Records), matched, k.c.Image().ACLs().Len())
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: 31}})
-	if r := create(rule(2, 3, "t", user, "10.0.0.0/8", 3, 3)); !errors.Is(r.Reply.(CreateACLsReply).Errs[0], ErrUnsupportedVersion) {
+	if r := create(rule(2, 3, "t", user, "10.0.0.0/8", 3, 3)); !errors.Is(r.Reply.(CreateACLsReply).Errs[0],
+		ErrUnsupportedVersion) {
 		t.Errorf("a range of addresses at level 31: %+v", r.Reply)
 	}
 	many := make([]kmsg.CreateACLsRequestCreation, MaxRecordsPerRequest+1)
@@ -214,7 +235,9 @@ func TestM054_acls(t *testing.T) {
 	for _, part := range slices.Collect(slices.Chunk(many, 6000)) {
 		k.must(create(part...))
 	}
-	del.Filters = []kmsg.DeleteACLsRequestFilter{{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1}}
+	del.Filters = []kmsg.DeleteACLsRequestFilter{
+		{ResourceType: 1, ResourcePatternType: 1, Operation: 1, PermissionType: 1},
+	}
 	if r := k.c.DeleteACLs(k.at(), del); !errors.Is(r.Err, ErrInvalidRequest) || len(r.Records) > 0 {
 		t.Errorf("too many to delete: %v", r.Err)
 	}
@@ -229,7 +252,8 @@ func TestM054_delegation_tokens(t *testing.T) {
 		req.MaxLifetimeMillis = life
 		for _, r := range renewers {
 			kind, name := SplitPrincipal(r)
-			req.Renewers = append(req.Renewers, kmsg.CreateDelegationTokenRequestRenewer{PrincipalType: kind, PrincipalName: name})
+			req.Renewers = append(req.Renewers,
+				kmsg.CreateDelegationTokenRequestRenewer{PrincipalType: kind, PrincipalName: name})
 		}
 		return k.c.CreateDelegationToken(k.at(), req, owner, "User:requester")
 	}
@@ -258,11 +282,14 @@ func TestM054_delegation_tokens(t *testing.T) {
 	made := r.Reply.(TokenReply)
 	mac := hmac.New(sha512.New, []byte("secret"))
 	mac.Write([]byte(made.Token.TokenID))
-	if kinds(r.Records) != "DelegationToken" || made.Token.Owner != owner || made.Token.Requester != "User:requester" || made.Token.IssueTimestamp != start ||
-		made.Token.MaxTimestamp != start+168*hour || made.Token.ExpirationTimestamp != start+24*hour || !hmac.Equal(made.HMAC, mac.Sum(nil)) {
+	if kinds(r.Records) != "DelegationToken" || made.Token.Owner != owner || made.Token.Requester != "User:requester" ||
+		made.Token.IssueTimestamp != start ||
+		made.Token.MaxTimestamp != start+168*hour || made.Token.ExpirationTimestamp != start+24*hour ||
+		!hmac.Equal(made.HMAC, mac.Sum(nil)) {
 		t.Errorf("%s %+v", kinds(r.Records), made)
 	}
-	if short := create(k, hour).Reply.(TokenReply).Token; short.MaxTimestamp != start+hour || short.ExpirationTimestamp != start+hour {
+	if short := create(k, hour).Reply.(TokenReply).Token; short.MaxTimestamp != start+hour ||
+		short.ExpirationTimestamp != start+hour {
 		t.Errorf("a short one: %+v", short)
 	}
 	for _, c := range []struct {
@@ -270,7 +297,8 @@ func TestM054_delegation_tokens(t *testing.T) {
 		err error
 	}{
 		{renew(k, []byte("other"), owner, -1), ErrTokenNotFound}, {expire(k, nil, owner, -1), ErrTokenNotFound},
-		{renew(k, made.HMAC, "User:requester", -1), ErrTokenOwnerMismatch}, {expire(k, made.HMAC, "User:stranger", -1), ErrTokenOwnerMismatch},
+		{renew(k, made.HMAC, "User:requester", -1), ErrTokenOwnerMismatch},
+		{expire(k, made.HMAC, "User:stranger", -1), ErrTokenOwnerMismatch},
 	} {
 		if !errors.Is(c.r.Err, c.err) || len(c.r.Records) > 0 {
 			t.Errorf("%v, want %v", c.r.Err, c.err)
@@ -281,14 +309,18 @@ func TestM054_delegation_tokens(t *testing.T) {
 		r    Result
 		ends int64
 	}{
-		{renew(k, made.HMAC, renewer, -1), start + 25*hour}, {renew(k, made.HMAC, owner, hour), start + 2*hour}, {renew(k, made.HMAC, owner, 1000*hour), start + 25*hour},
-		{expire(k, made.HMAC, renewer, 1000), start + hour + 1000}, {expire(k, made.HMAC, owner, 0), start + hour}, {expire(k, made.HMAC, owner, 1<<62), start + 168*hour},
+		{renew(k, made.HMAC, renewer, -1), start + 25*hour}, {renew(k, made.HMAC, owner, hour), start + 2*hour},
+		{renew(k, made.HMAC, owner, 1000*hour), start + 25*hour},
+		{expire(k, made.HMAC, renewer, 1000), start + hour + 1000}, {expire(k, made.HMAC, owner, 0), start + hour},
+		{expire(k, made.HMAC, owner, 1<<62), start + 168*hour},
 	} {
-		if kinds(c.r.Records) != "DelegationToken" || c.r.Reply.(TokenReply).Token.ExpirationTimestamp != c.ends || c.r.Records[0].(*metadata.DelegationTokenRecord).ExpirationTimestamp != c.ends {
+		if kinds(c.r.Records) != "DelegationToken" || c.r.Reply.(TokenReply).Token.ExpirationTimestamp != c.ends ||
+			c.r.Records[0].(*metadata.DelegationTokenRecord).ExpirationTimestamp != c.ends {
 			t.Errorf("%s %+v, want an end at %d", kinds(c.r.Records), c.r.Reply, c.ends)
 		}
 	}
-	if r := expire(k, made.HMAC, owner, -1); kinds(r.Records) != "RemoveDelegationToken" || r.Reply.(TokenReply).Token.ExpirationTimestamp != start+hour {
+	if r := expire(k, made.HMAC, owner, -1); kinds(r.Records) != "RemoveDelegationToken" ||
+		r.Reply.(TokenReply).Token.ExpirationTimestamp != start+hour {
 		t.Errorf("at once: %s %+v", kinds(r.Records), r.Reply)
 	}
 	k.now = k.now.Add(24 * time.Hour)
@@ -296,7 +328,9 @@ func TestM054_delegation_tokens(t *testing.T) {
 		t.Errorf("after its end: %v", r.Err)
 	}
 	k.must(create(k, -1))
-	if found := DescribeDelegationTokens(k.c.Committed(), "secret", func(*metadata.DelegationTokenRecord) bool { return true }); len(found) != 2 || len(found[0].HMAC) != sha512.Size {
+	if found := DescribeDelegationTokens(k.c.Committed(), "secret",
+		func(*metadata.DelegationTokenRecord) bool { return true }); len(found) != 2 ||
+		len(found[0].HMAC) != sha512.Size {
 		t.Errorf("%+v", found)
 	}
 	k.tick()
@@ -315,15 +349,25 @@ func TestM054_snapshot_keeps_all(t *testing.T) {
 	k := newCluster(t, "delegation.token.secret.key=secret")
 	quota := kmsg.NewPtrAlterClientQuotasRequest()
 	quota.Entries = []kmsg.AlterClientQuotasRequestEntry{
-		{Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "user", Name: new("a")}, {Type: "client-id"}}, Ops: []kmsg.AlterClientQuotasRequestEntryOp{{Key: "producer_byte_rate", Value: 5}, {Key: "controller_mutation_rate", Value: 0.5}}},
-		{Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "ip", Name: new("1.2.3.4")}}, Ops: []kmsg.AlterClientQuotasRequestEntryOp{{Key: "connection_creation_rate", Value: 5}}},
+		{
+			Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "user", Name: new("a")}, {Type: "client-id"}},
+			Ops: []kmsg.AlterClientQuotasRequestEntryOp{
+				{Key: "producer_byte_rate", Value: 5}, {Key: "controller_mutation_rate", Value: 0.5},
+			},
+		},
+		{
+			Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "ip", Name: new("1.2.3.4")}},
+			Ops:    []kmsg.AlterClientQuotasRequestEntryOp{{Key: "connection_creation_rate", Value: 5}},
+		},
 	}
 	k.must(k.c.AlterClientQuotas(k.at(), quota))
 	scram := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
 	scram.Upsertions = []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{scramUp("a", 1, 4096), scramUp("b", 2, 4096)}
 	k.must(k.c.AlterUserScramCredentials(k.at(), scram))
 	rules := kmsg.NewPtrCreateACLsRequest()
-	rules.Creations = []kmsg.CreateACLsRequestCreation{rule(2, 3, "t", "User:a", "*", 3, 3), rule(2, 4, "p", "User:a", "10.0.0.0/8", 3, 2)}
+	rules.Creations = []kmsg.CreateACLsRequestCreation{
+		rule(2, 3, "t", "User:a", "*", 3, 3), rule(2, 4, "p", "User:a", "10.0.0.0/8", 3, 2),
+	}
 	k.must(k.c.CreateACLs(k.at(), rules))
 	for range 2 {
 		k.must(k.c.CreateDelegationToken(k.at(), kmsg.NewPtrCreateDelegationTokenRequest(), "User:a", "User:b"))
@@ -358,9 +402,12 @@ func TestM054_snapshot_keeps_all(t *testing.T) {
 	scram.Upsertions, scram.Deletions = nil, []kmsg.AlterUserSCRAMCredentialsRequestDeletion{scramDown("a", 1)}
 	k.must(k.c.AlterUserScramCredentials(k.at(), scram))
 	del := kmsg.NewPtrDeleteACLsRequest()
-	del.Filters = []kmsg.DeleteACLsRequestFilter{{ResourceType: 2, ResourcePatternType: 4, Operation: 1, PermissionType: 1}}
+	del.Filters = []kmsg.DeleteACLsRequestFilter{
+		{ResourceType: 2, ResourcePatternType: 4, Operation: 1, PermissionType: 1},
+	}
 	k.must(k.c.DeleteACLs(k.at(), del))
-	same("some removed", "ClientQuota ClientQuota AccessControlEntry UserScramCredential DelegationToken DelegationToken")
+	same("some removed",
+		"ClientQuota ClientQuota AccessControlEntry UserScramCredential DelegationToken DelegationToken")
 }
 
 // The mutation quota has an 11-second burst and can go into debt, which rejects strict requests and throttles others.
@@ -372,10 +419,15 @@ func TestMutationQuota(t *testing.T) {
 	quota := func(rate float64, parts ...*string) {
 		t.Helper()
 		req := kmsg.NewPtrAlterClientQuotasRequest()
-		entry := kmsg.AlterClientQuotasRequestEntry{Ops: []kmsg.AlterClientQuotasRequestEntryOp{{Key: "controller_mutation_rate", Value: rate, Remove: rate == 0}}}
+		entry := kmsg.AlterClientQuotasRequestEntry{
+			Ops: []kmsg.AlterClientQuotasRequestEntryOp{
+				{Key: "controller_mutation_rate", Value: rate, Remove: rate == 0},
+			},
+		}
 		for i, kind := range []string{"user", "client-id"}[:len(parts)] {
 			if parts[i] == nil || *parts[i] != "-" {
-				entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: parts[i]})
+				entry.Entity = append(entry.Entity,
+					kmsg.AlterClientQuotasRequestEntryEntity{Type: kind, Name: parts[i]})
 			}
 		}
 		req.Entries = append(req.Entries, entry)
@@ -408,7 +460,8 @@ func TestMutationQuota(t *testing.T) {
 	check := func(what string, refused int, throttle time.Duration, wantRefused int, wantThrottle time.Duration) {
 		t.Helper()
 		if refused != wantRefused || throttle.Round(time.Millisecond) != wantThrottle {
-			t.Errorf("%s: %d rejected, throttled for %v; want %d, %v", what, refused, throttle, wantRefused, wantThrottle)
+			t.Errorf("%s: %d rejected, throttled for %v; want %d, %v", what, refused, throttle, wantRefused,
+				wantThrottle)
 		}
 	}
 	refused, throttle := create(at("u", "c", true), 1000, 1)
@@ -428,19 +481,23 @@ func TestMutationQuota(t *testing.T) {
 	check("in debt, of an old client", refused, throttle, 0, 21*time.Second)
 	grow := kmsg.NewPtrCreatePartitionsRequest()
 	grow.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: "t1", Count: 1001}}
-	if r := k.c.CreatePartitions(at("u", "c", true), grow); !errors.Is(r.Reply.(CreatePartitionsReply).Topics[0].Err, ErrThrottlingQuotaExceeded) || len(r.Records) > 0 || r.Throttle == 0 {
+	if r := k.c.CreatePartitions(at("u", "c", true),
+		grow); !errors.Is(r.Reply.(CreatePartitionsReply).Topics[0].Err, ErrThrottlingQuotaExceeded) ||
+		len(r.Records) > 0 || r.Throttle == 0 {
 		t.Errorf("partitions: %+v", r)
 	}
 	drop := kmsg.NewPtrDeleteTopicsRequest()
 	drop.TopicNames = []string{"t2", "no-such-topic"}
 	r := k.c.DeleteTopics(at("u", "c", true), drop)
-	if topics := r.Reply.(DeleteTopicsReply).Topics; !errors.Is(topics[0].Err, ErrThrottlingQuotaExceeded) || !errors.Is(topics[1].Err, ErrUnknownTopicOrPartition) || len(r.Records) > 0 {
+	if topics := r.Reply.(DeleteTopicsReply).Topics; !errors.Is(topics[0].Err, ErrThrottlingQuotaExceeded) ||
+		!errors.Is(topics[1].Err, ErrUnknownTopicOrPartition) || len(r.Records) > 0 {
 		t.Errorf("deletion: %+v", topics)
 	}
 	k.now = k.now.Add(21 * time.Second)
 	look := kmsg.NewPtrCreateTopicsRequest()
 	look.ValidateOnly, look.Topics = true, []kmsg.CreateTopicsRequestTopic{createRequest("only-looked-at", 5, 1)}
-	if r := k.c.CreateTopics(at("u", "c", true), look); r.Reply.(CreateTopicsReply).Topics[0].Err != nil || len(r.Records) > 0 {
+	if r := k.c.CreateTopics(at("u", "c", true), look); r.Reply.(CreateTopicsReply).Topics[0].Err != nil ||
+		len(r.Records) > 0 {
 		t.Errorf("looking: %+v", r)
 	}
 	refused, throttle = create(at("u", "c", true), 1, 1)
@@ -451,7 +508,9 @@ func TestMutationQuota(t *testing.T) {
 
 	user, id, anyone := "w", "d", (*string)(nil)
 	skip := "-"
-	for i, q := range []struct{ user, id *string }{{&skip, anyone}, {&skip, &id}, {anyone, anyone}, {anyone, &id}, {&user, anyone}, {&user, &id}} {
+	for i, q := range []struct{ user, id *string }{
+		{&skip, anyone}, {&skip, &id}, {anyone, anyone}, {anyone, &id}, {&user, anyone}, {&user, &id},
+	} {
 		rate := float64(100 * (i + 1))
 		quota(rate, q.user, q.id)
 		if got, _, _ := mutationQuota(k.c.Committed(), &Client{User: user, ID: id}); got != rate && i > 1 {
@@ -475,7 +534,10 @@ func TestUnregisterController(t *testing.T) {
 		id    int32
 		votes bool
 		err   error
-	}{{1, true, ErrInvalidRequest}, {9, true, ErrInvalidRequest}, {77, false, ErrControllerIDNotRegistered}, {-1, false, ErrControllerIDNotRegistered}} {
+	}{
+		{1, true, ErrInvalidRequest}, {9, true, ErrInvalidRequest}, {77, false, ErrControllerIDNotRegistered},
+		{-1, false, ErrControllerIDNotRegistered},
+	} {
 		if r := k.c.UnregisterController(k.at(), c.id, c.votes); !errors.Is(r.Err, c.err) || len(r.Records) > 0 {
 			t.Errorf("%d: %v", c.id, r.Err)
 		}

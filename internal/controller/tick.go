@@ -146,7 +146,8 @@ func (c *Controller) staleBroker(now time.Time) *metadata.BrokerRegistration {
 
 func (c *Controller) refusedBroker(now time.Time) *metadata.BrokerRegistration {
 	for id, b := range c.img.Brokers().All() {
-		if k := c.contacts[id]; !b.Fenced && k != nil && !k.lost.IsZero() && k.refused && now.Sub(k.lost) >= LostConnectionDelay {
+		if k := c.contacts[id]; !b.Fenced && k != nil && !k.lost.IsZero() && k.refused &&
+			now.Sub(k.lost) >= LostConnectionDelay {
 			return b
 		}
 	}

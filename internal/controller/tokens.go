@@ -39,7 +39,8 @@ func (o *op) tokenSecret() (string, *Error) {
 	case secret == "":
 		return "", errorf(ErrTokenAuthDisabled, "delegation.token.secret.key is not set")
 	case o.img.MetadataVersion() < metadata.LevelDelegationTokens:
-		return "", errorf(ErrUnsupportedVersion, "delegation tokens need metadata.version %d", metadata.LevelDelegationTokens)
+		return "", errorf(ErrUnsupportedVersion, "delegation tokens need metadata.version %d",
+			metadata.LevelDelegationTokens)
 	}
 	return secret, nil
 }
@@ -54,7 +55,9 @@ func (o *op) lifetime(requested int64, setting string) time.Duration {
 }
 
 // CreateDelegationToken creates a token for owner. The caller must have authorized requester.
-func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationTokenRequest, owner, requester string) Result {
+func (c *Controller) CreateDelegationToken(
+	at At, req *kmsg.CreateDelegationTokenRequest, owner, requester string,
+) Result {
 	o := c.begin(at)
 	secret, err := o.tokenSecret()
 	if err != nil {
@@ -63,15 +66,18 @@ func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationToke
 	var renewers []string
 	for _, r := range req.Renewers {
 		if r.PrincipalType != userPrincipal {
-			return failed(errorf(ErrInvalidPrincipalType, "a renewer is a %s, not a %s", userPrincipal, r.PrincipalType))
+			return failed(errorf(ErrInvalidPrincipalType, "a renewer is a %s, not a %s", userPrincipal,
+				r.PrincipalType))
 		}
 		renewers = append(renewers, r.PrincipalType+":"+r.PrincipalName)
 	}
 	last := at.Now.Add(o.lifetime(req.MaxLifetimeMillis, "delegation.token.max.lifetime.ms"))
 	rec := &metadata.DelegationTokenRecord{
-		Owner: owner, Requester: requester, Renewers: renewers, TokenID: kafka.NewUUID(randomBytes{c.opt.Rand}).String(),
+		Owner: owner, Requester: requester, Renewers: renewers,
+		TokenID:        kafka.NewUUID(randomBytes{c.opt.Rand}).String(),
 		IssueTimestamp: at.Now.UnixMilli(), MaxTimestamp: last.UnixMilli(),
-		ExpirationTimestamp: min(last.UnixMilli(), at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
+		ExpirationTimestamp: min(last.UnixMilli(),
+			at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
 	}
 	o.add(rec)
 	return o.boundedResult(TokenReply{*rec, tokenHMAC(secret, rec.TokenID)})
@@ -154,7 +160,9 @@ func (o *op) expireTokens() (more bool) {
 }
 
 // DescribeDelegationTokens returns the tokens for which visible returns true, with their HMACs.
-func DescribeDelegationTokens(image *metadata.Image, secret string, visible func(*metadata.DelegationTokenRecord) bool) []TokenReply {
+func DescribeDelegationTokens(
+	image *metadata.Image, secret string, visible func(*metadata.DelegationTokenRecord) bool,
+) []TokenReply {
 	var out []TokenReply
 	for id, rec := range image.DelegationTokens().All() {
 		if visible(rec) {

@@ -13,7 +13,9 @@ import (
 )
 
 // errTooManyRecords aborts an oversized request early, so that it cannot stall the controller.
-var errTooManyRecords = errorf(ErrPolicyViolation, "the request needs more than %d records, one for each topic, partition and setting: request fewer at a time, and add partitions afterwards", MaxRecordsPerRequest)
+var errTooManyRecords = errorf(ErrPolicyViolation,
+	"the request needs more than %d records, one for each topic, partition and setting: request fewer at a time, and add partitions afterwards",
+	MaxRecordsPerRequest)
 
 // CreatedTopic is the outcome for one topic.
 type CreatedTopic struct {
@@ -21,8 +23,8 @@ type CreatedTopic struct {
 	TopicID           kafka.UUID
 	NumPartitions     int32
 	ReplicationFactor int16
-	// Configs lists the effective settings by name; it is nil with Err. It may be called from any goroutine, which keeps
-	// the most expensive part of a large request off the controller's.
+	// Configs lists the effective settings by name; it is nil with Err. It may be called from any goroutine, which
+	// keeps the most expensive part of a large request off the controller's.
 	Configs func() []config.Entry
 	Err     *Error
 }
@@ -44,7 +46,9 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 		}
 	}
 	if total > MaxRecordsPerRequest {
-		return failed(errorf(ErrPolicyViolation, "%d partitions in one request, at most %d are possible: request fewer at a time, and add partitions afterwards", total, MaxRecordsPerRequest))
+		return failed(errorf(ErrPolicyViolation,
+			"%d partitions in one request, at most %d are possible: request fewer at a time, and add partitions afterwards",
+			total, MaxRecordsPerRequest))
 	}
 	for i := range req.Topics {
 		t := &req.Topics[i]
@@ -52,10 +56,16 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 		case count[t.Topic] > 1:
 			if !reported[t.Topic] {
 				reported[t.Topic] = true
-				rejected = append(rejected, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: errorf(ErrInvalidRequest, "the request names topic %s more than once", t.Topic)})
+				rejected = append(rejected, CreatedTopic{
+					Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1,
+					Err: errorf(ErrInvalidRequest, "the request names topic %s more than once", t.Topic),
+				})
 			}
 		case t.Topic == kafka.MetadataTopic:
-			rejected = append(rejected, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: errorf(ErrInvalidRequest, "topic %s cannot be created", t.Topic)})
+			rejected = append(rejected, CreatedTopic{
+				Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1,
+				Err: errorf(ErrInvalidRequest, "topic %s cannot be created", t.Topic),
+			})
 		default:
 			out, err := o.createOne(t)
 			if err != nil {
@@ -105,8 +115,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 	}
 	o.add(batch...)
 	c, img := o.c, o.c.img
-	return CreatedTopic{Name: t.Topic, TopicID: id, NumPartitions: int32(len(partitions)), ReplicationFactor: int16(len(partitions[0])),
-		Configs: func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
+	return CreatedTopic{Name: t.Topic, TopicID: id, NumPartitions: int32(len(partitions)),
+		ReplicationFactor: int16(len(partitions[0])),
+		Configs:           func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
 }
 
 func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
@@ -117,14 +128,17 @@ func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []met
 			return nil, nil, errorf(ErrInvalidConfig, "Null value not supported for topic configs: %s", cfg.Name)
 		}
 		overrides[cfg.Name] = *cfg.Value
-		recs = append(recs, &metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: t.Topic, Name: cfg.Name, Value: cfg.Value})
+		recs = append(recs, &metadata.ConfigRecord{
+			ResourceType: metadata.ResourceTopic, ResourceName: t.Topic, Name: cfg.Name, Value: cfg.Value,
+		})
 	}
 	for name, value := range overrides {
 		if len(value) > maxConfigLength {
 			return nil, nil, errorf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
 		}
 	}
-	if err := cmp.Or(config.ValidateTopic(overrides), checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
+	if err := cmp.Or(config.ValidateTopic(overrides),
+		checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
 		return nil, nil, errorf(ErrInvalidConfig, "%v", err)
 	}
 	return overrides, recs, nil
@@ -167,7 +181,8 @@ func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error
 	}
 	partitions, factor := int(t.NumPartitions), int(t.ReplicationFactor)
 	if factor < -1 || factor == 0 {
-		return nil, errorf(ErrInvalidReplicationFactor, "Replication factor must be larger than 0, or -1 to use the default value.")
+		return nil, errorf(ErrInvalidReplicationFactor,
+			"Replication factor must be larger than 0, or -1 to use the default value.")
 	}
 	if partitions < -1 || partitions == 0 {
 		return nil, errorf(ErrInvalidPartitions, "Number of partitions was set to an invalid non-positive value.")
@@ -203,12 +218,14 @@ func (o *op) activeBroker(id int32) bool {
 
 func (o *op) assignedPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error) {
 	if t.ReplicationFactor != -1 || t.NumPartitions != -1 {
-		return nil, errorf(ErrInvalidRequest, "a manual assignment was given, but replication factor or partitions are not -1")
+		return nil, errorf(ErrInvalidRequest,
+			"a manual assignment was given, but replication factor or partitions are not -1")
 	}
 	out := make([][]int32, len(t.ReplicaAssignment))
 	for _, a := range t.ReplicaAssignment {
 		if a.Partition < 0 || int(a.Partition) >= len(out) {
-			return nil, errorf(ErrInvalidReplicaAssignment, "partition numbers must be 0 to %d, %d is not", len(out)-1, a.Partition)
+			return nil, errorf(ErrInvalidReplicaAssignment, "partition numbers must be 0 to %d, %d is not", len(out)-1,
+				a.Partition)
 		}
 		if out[a.Partition] != nil {
 			return nil, errorf(ErrInvalidReplicaAssignment, "partition %d is assigned twice", a.Partition)
@@ -237,7 +254,8 @@ func (o *op) checkAssignment(replicas []int32, factor int) *Error {
 		}
 	}
 	if len(replicas) != factor {
-		return errorf(ErrInvalidReplicaAssignment, "the assignment has %d replicas, others have %d", len(replicas), factor)
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has %d replicas, others have %d", len(replicas),
+			factor)
 	}
 	if !slices.ContainsFunc(replicas, o.activeBroker) {
 		return errorf(ErrInvalidReplicaAssignment, "no assigned broker is alive")
@@ -361,7 +379,9 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 	var reply CreatePartitionsReply
 	for name, n := range count {
 		if n > 1 {
-			reply.Topics = append(reply.Topics, GrownTopic{name, errorf(ErrInvalidRequest, "the request names topic %s more than once", name)})
+			reply.Topics = append(reply.Topics, GrownTopic{
+				name, errorf(ErrInvalidRequest, "the request names topic %s more than once", name),
+			})
 		}
 	}
 	slices.SortFunc(reply.Topics, func(a, b GrownTopic) int { return strings.Compare(a.Name, b.Name) })
@@ -394,7 +414,8 @@ func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 	case more > MaxRecordsPerRequest:
 		return errorf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
 	case t.Assignment != nil && len(t.Assignment) != more:
-		return errorf(ErrInvalidReplicaAssignment, "%d partitions are to be added, but %d assignments are given", more, len(t.Assignment))
+		return errorf(ErrInvalidReplicaAssignment, "%d partitions are to be added, but %d assignments are given", more,
+			len(t.Assignment))
 	}
 	if err := o.charge(more); err != nil {
 		return err

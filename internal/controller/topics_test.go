@@ -29,15 +29,31 @@ func TestM046_placement_vectors(t *testing.T) {
 		want  []string
 	}{
 		{"four", []list{{unfenced: []int32{0, 1, 2, 3}}}, 3, []string{"[0 1 2]", "[1 2 3]", "[2 3 0]", "[3 0 1]"}},
-		{"one fenced", []list{{unfenced: []int32{0, 2, 3, 4}, fenced: []int32{1}, start: 2}}, 5, []string{"[3 4 0 2 1]", "[4 0 2 3 1]", "[0 2 3 4 1]", "[2 3 4 0 1]"}},
-		{"three racks", []list{{unfenced: []int32{1, 2}}, {unfenced: []int32{3, 4}}, {unfenced: []int32{5, 6}}}, 3, []string{"[1 3 5]", "[4 6 2]", "[5 1 3]", "[2 4 6]", "[3 5 1]", "[6 2 4]"}},
-		{"uneven racks", []list{{unfenced: []int32{1, 2}}, {unfenced: []int32{3}}, {fenced: []int32{5}}}, 3, []string{"[1 3 5]", "[3 5 2]", "[1 5 3]"}},
-		{"more than racks", []list{{unfenced: []int32{10, 11}, start: 1}, {unfenced: []int32{21}, fenced: []int32{20}}, {unfenced: []int32{30, 31}, start: 1}}, 4, []string{"[11 21 31 10]", "[21 30 10 20]", "[31 11 21 30]"}},
+		{
+			"one fenced", []list{{unfenced: []int32{0, 2, 3, 4}, fenced: []int32{1}, start: 2}}, 5,
+			[]string{"[3 4 0 2 1]", "[4 0 2 3 1]", "[0 2 3 4 1]", "[2 3 4 0 1]"},
+		},
+		{
+			"three racks", []list{{unfenced: []int32{1, 2}}, {unfenced: []int32{3, 4}}, {unfenced: []int32{5, 6}}}, 3,
+			[]string{"[1 3 5]", "[4 6 2]", "[5 1 3]", "[2 4 6]", "[3 5 1]", "[6 2 4]"},
+		},
+		{
+			"uneven racks", []list{{unfenced: []int32{1, 2}}, {unfenced: []int32{3}}, {fenced: []int32{5}}}, 3,
+			[]string{"[1 3 5]", "[3 5 2]", "[1 5 3]"},
+		},
+		{
+			"more than racks", []list{
+				{unfenced: []int32{10, 11}, start: 1}, {unfenced: []int32{21}, fenced: []int32{20}},
+				{unfenced: []int32{30, 31}, start: 1},
+			}, 4, []string{"[11 21 31 10]", "[21 30 10 20]", "[31 11 21 30]"},
+		},
 		{"never the fenced one", []list{{unfenced: []int32{0}, fenced: []int32{1}}}, 1, []string{"[0]", "[0]", "[0]"}},
 	} {
 		p := &placer{random: rand.New(rand.NewPCG(1, 1))}
 		for _, l := range c.racks {
-			p.racks = append(p.racks, &rack{unfenced: ring{brokers: l.unfenced, start: l.start}, fenced: ring{brokers: l.fenced}})
+			p.racks = append(p.racks, &rack{
+				unfenced: ring{brokers: l.unfenced, start: l.start}, fenced: ring{brokers: l.fenced},
+			})
 			p.usable += len(l.unfenced) + len(l.fenced)
 			p.unfenced += len(l.unfenced)
 		}
@@ -89,7 +105,8 @@ func withConfig(t kmsg.CreateTopicsRequestTopic, name string, value *string) kms
 }
 
 func withReplicas(t kmsg.CreateTopicsRequestTopic, partition int32, replicas ...int32) kmsg.CreateTopicsRequestTopic {
-	t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: partition, Replicas: replicas})
+	t.ReplicaAssignment = append(t.ReplicaAssignment,
+		kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: partition, Replicas: replicas})
 	return t
 }
 
@@ -115,7 +132,10 @@ func TestM045_create_topics(t *testing.T) {
 		{withConfig(createRequest("x", 1, 1), "retention.ms", nil), ErrInvalidConfig},
 		{withConfig(createRequest("x", 1, 1), "retention.ms", new("x")), ErrInvalidConfig},
 		{withConfig(createRequest("x", 1, 1), "no.such", new("x")), ErrInvalidConfig},
-		{withConfig(createRequest("x", 1, 1), "follower.replication.throttled.replicas", new(strings.Repeat("x", 32768))), ErrInvalidConfig},
+		{
+			withConfig(createRequest("x", 1, 1), "follower.replication.throttled.replicas",
+				new(strings.Repeat("x", 32768))), ErrInvalidConfig,
+		},
 		{withReplicas(createRequest("x", 1, -1), 0, 1), ErrInvalidRequest},
 		{withReplicas(createRequest("x", -1, -1), 1, 1), ErrInvalidReplicaAssignment},
 		{withReplicas(withReplicas(createRequest("x", -1, -1), 0, 1), 0, 1), ErrInvalidReplicaAssignment},
@@ -129,7 +149,10 @@ func TestM045_create_topics(t *testing.T) {
 		{createRequest("x", 1, 3), ErrInvalidReplicationFactor},
 	} {
 		req := kmsg.NewPtrCreateTopicsRequest()
-		req.Topics = []kmsg.CreateTopicsRequestTopic{createRequest("twice", 1, 1), createRequest("good", 2, 2), createRequest(kafka.MetadataTopic, 1, 1), c.t, createRequest("twice", 1, 1), createRequest("good2", -1, -1)}
+		req.Topics = []kmsg.CreateTopicsRequestTopic{
+			createRequest("twice", 1, 1), createRequest("good", 2, 2), createRequest(kafka.MetadataTopic, 1, 1), c.t,
+			createRequest("twice", 1, 1), createRequest("good2", -1, -1),
+		}
 		r := k.c.CreateTopics(k.at(), req)
 		topics := r.Reply.(CreateTopicsReply).Topics
 		var names []string
@@ -139,7 +162,8 @@ func TestM045_create_topics(t *testing.T) {
 		if want := []string{"good", c.t.Topic, "good2", "twice", kafka.MetadataTopic}; !slices.Equal(names, want) {
 			t.Errorf("order %q, want %q", names, want)
 		}
-		if !errors.Is(topics[1].Err, c.err) || topics[0].Err != nil || topics[2].Err != nil || !errors.Is(topics[3].Err, ErrInvalidRequest) || !errors.Is(topics[4].Err, ErrInvalidRequest) {
+		if !errors.Is(topics[1].Err, c.err) || topics[0].Err != nil || topics[2].Err != nil ||
+			!errors.Is(topics[3].Err, ErrInvalidRequest) || !errors.Is(topics[4].Err, ErrInvalidRequest) {
 			t.Errorf("%q: %v, want %v", c.t.Topic, topics[1].Err, c.err)
 		}
 		if kinds(r.Records) != "Topic Partition Partition Topic Partition" || !r.Atomic {
@@ -152,11 +176,14 @@ func TestM045_create_topics(t *testing.T) {
 	}
 	k.must(k.heartbeat(2, func(h *kmsg.BrokerHeartbeatRequest) { h.WantFence = true }))
 	k.topic("fenced", []int32{1, 2})
-	if p := k.partition("fenced", 0); !slices.Equal(p.Replicas, []int32{1, 2}) || !slices.Equal(p.ISR, []int32{1}) || p.LeaderEpoch != 0 || p.PartitionEpoch != 0 {
+	if p := k.partition("fenced", 0); !slices.Equal(p.Replicas, []int32{1, 2}) || !slices.Equal(p.ISR, []int32{1}) ||
+		p.LeaderEpoch != 0 || p.PartitionEpoch != 0 {
 		t.Errorf("a fenced replica is placed, but not in sync: %+v", p)
 	}
 	req := kmsg.NewPtrCreateTopicsRequest()
-	req.Topics = []kmsg.CreateTopicsRequestTopic{withReplicas(createRequest("x", -1, -1), 0, 2), withConfig(createRequest("y", 1, 1), "retention.ms", new("7"))}
+	req.Topics = []kmsg.CreateTopicsRequestTopic{
+		withReplicas(createRequest("x", -1, -1), 0, 2), withConfig(createRequest("y", 1, 1), "retention.ms", new("7")),
+	}
 	r := k.must(k.c.CreateTopics(k.at(), req)).Reply.(CreateTopicsReply)
 	if !errors.Is(r.Topics[0].Err, ErrInvalidReplicaAssignment) {
 		t.Error(r.Topics[0].Err)
@@ -191,11 +218,15 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 	_, b, c := k.topic("a", []int32{1}), k.topic("b", []int32{1}), k.topic("c", []int32{1, 2})
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.Topics = []kmsg.DeleteTopicsRequestTopic{
-		{Topic: new("a")}, {TopicID: b.ID}, {Topic: new("no")}, {TopicID: kafka.UUID{9: 9}}, {Topic: new("c"), TopicID: c.ID}, {},
+		{Topic: new("a")}, {TopicID: b.ID}, {Topic: new("no")}, {TopicID: kafka.UUID{9: 9}},
+		{Topic: new("c"), TopicID: c.ID}, {},
 	}
 	r := k.must(k.c.DeleteTopics(k.at(), req))
-	for i, want := range []error{nil, nil, ErrUnknownTopicOrPartition, ErrUnknownTopicID, ErrInvalidRequest, ErrInvalidRequest} {
-		if got := r.Reply.(DeleteTopicsReply).Topics[i]; want == nil && got.Err != nil || want != nil && !errors.Is(got.Err, want) {
+	for i, want := range []error{
+		nil, nil, ErrUnknownTopicOrPartition, ErrUnknownTopicID, ErrInvalidRequest, ErrInvalidRequest,
+	} {
+		if got := r.Reply.(DeleteTopicsReply).Topics[i]; want == nil && got.Err != nil ||
+			want != nil && !errors.Is(got.Err, want) {
 			t.Errorf("item %d: %+v, want %v", i, got, want)
 		}
 	}
@@ -237,7 +268,8 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 		}
 	}
 	grow.ValidateOnly = true
-	if r := k.c.CreatePartitions(k.at(), grow); len(r.Records) > 0 || r.Reply.(CreatePartitionsReply).Topics[0].Err != nil {
+	if r := k.c.CreatePartitions(k.at(), grow); len(r.Records) > 0 ||
+		r.Reply.(CreatePartitionsReply).Topics[0].Err != nil {
 		t.Errorf("only validated: %+v", r)
 	}
 	grow.ValidateOnly = false
@@ -246,7 +278,8 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 		t.Errorf("%+v", p)
 	}
 	add("c", 5)
-	if r := k.c.CreatePartitions(k.at(), grow); len(r.Records) > 0 || !errors.Is(r.Reply.(CreatePartitionsReply).Topics[0].Err, ErrInvalidRequest) {
+	if r := k.c.CreatePartitions(k.at(), grow); len(r.Records) > 0 ||
+		!errors.Is(r.Reply.(CreatePartitionsReply).Topics[0].Err, ErrInvalidRequest) {
 		t.Error("a name given twice")
 	}
 }
@@ -300,20 +333,28 @@ func TestM051_elect_leaders(t *testing.T) {
 		t.Fatal("elected a replica that is not in sync")
 	}
 	r = k.must(elect(1, of(0)))
-	if p := k.partition("t", 0); outcome(r, 0) != nil || p.Leader != 1 || p.RecoveryState != metadata.Recovering || !slices.Equal(p.ISR, []int32{1}) {
+	if p := k.partition("t", 0); outcome(r, 0) != nil || p.Leader != 1 || p.RecoveryState != metadata.Recovering ||
+		!slices.Equal(p.ISR, []int32{1}) {
 		t.Errorf("unclean: %+v %v", p, r.Reply)
 	}
 }
 
-func alterRequest(k *cluster, sender int32, topic kafka.UUID, p *metadata.Partition, isr ...int32) *kmsg.AlterPartitionRequest {
+func alterRequest(
+	k *cluster, sender int32, topic kafka.UUID, p *metadata.Partition, isr ...int32,
+) *kmsg.AlterPartitionRequest {
 	req := kmsg.NewPtrAlterPartitionRequest()
 	req.Version = 3
 	req.BrokerID, req.BrokerEpoch = sender, k.broker(sender).Epoch
-	part := kmsg.AlterPartitionRequestTopicPartition{Partition: p.ID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch}
-	for _, id := range isr {
-		part.NewEpochISR = append(part.NewEpochISR, kmsg.AlterPartitionRequestTopicPartitionNewEpochISR{BrokerID: id, BrokerEpoch: k.broker(id).Epoch})
+	part := kmsg.AlterPartitionRequestTopicPartition{
+		Partition: p.ID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch,
 	}
-	req.Topics = []kmsg.AlterPartitionRequestTopic{{TopicID: topic, Partitions: []kmsg.AlterPartitionRequestTopicPartition{part}}}
+	for _, id := range isr {
+		part.NewEpochISR = append(part.NewEpochISR,
+			kmsg.AlterPartitionRequestTopicPartitionNewEpochISR{BrokerID: id, BrokerEpoch: k.broker(id).Epoch})
+	}
+	req.Topics = []kmsg.AlterPartitionRequestTopic{
+		{TopicID: topic, Partitions: []kmsg.AlterPartitionRequestTopicPartition{part}},
+	}
 	return req
 }
 
@@ -337,24 +378,47 @@ func TestAlterPartitionTable(t *testing.T) {
 		{"topic id", 1, []int32{1}, func(r *kmsg.AlterPartitionRequest, _ *kmsg.AlterPartitionRequestTopicPartition) {
 			r.Topics[0].TopicID = [16]byte{7: 7}
 		}, ErrUnknownTopicID},
-		{"partition", 1, []int32{1}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.Partition = 9 }, ErrUnknownTopicOrPartition},
-		{"leader epoch ahead", 1, []int32{1}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.LeaderEpoch++ }, ErrNotController},
-		{"partition epoch ahead", 1, []int32{1}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.PartitionEpoch++ }, ErrNotController},
-		{"leader epoch behind", 1, []int32{1}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.LeaderEpoch-- }, ErrFencedLeaderEpoch},
+		{
+			"partition", 1, []int32{1},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.Partition = 9 },
+			ErrUnknownTopicOrPartition,
+		},
+		{
+			"leader epoch ahead", 1, []int32{1},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.LeaderEpoch++ },
+			ErrNotController,
+		},
+		{
+			"partition epoch ahead", 1, []int32{1},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.PartitionEpoch++ },
+			ErrNotController,
+		},
+		{
+			"leader epoch behind", 1, []int32{1},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.LeaderEpoch-- },
+			ErrFencedLeaderEpoch,
+		},
 		{"not the leader", 2, []int32{2}, nil, ErrInvalidRequest},
-		{"partition epoch behind", 1, []int32{1}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.PartitionEpoch-- }, ErrInvalidUpdateVersion},
+		{
+			"partition epoch behind", 1, []int32{1},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) { x.PartitionEpoch-- },
+			ErrInvalidUpdateVersion,
+		},
 		{"twice", 1, []int32{1, 2, 2}, nil, ErrInvalidRequest},
 		{"no replica", 1, []int32{1, 4}, nil, ErrInvalidRequest},
 		{"lacks the leader", 1, []int32{2}, nil, ErrInvalidRequest},
-		{"recovering with two", 1, []int32{1, 2}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
-			x.LeaderRecoveryState = 1
-		}, ErrInvalidRequest},
-		{"back to recovering", 1, []int32{1}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
-			x.LeaderRecoveryState = 1
-		}, ErrInvalidRequest},
-		{"member's epoch", 1, []int32{1, 2}, func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
-			x.NewEpochISR[1].BrokerEpoch--
-		}, ErrIneligibleReplica},
+		{"recovering with two", 1, []int32{1, 2},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
+				x.LeaderRecoveryState = 1
+			}, ErrInvalidRequest},
+		{"back to recovering", 1, []int32{1},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
+				x.LeaderRecoveryState = 1
+			}, ErrInvalidRequest},
+		{"member's epoch", 1, []int32{1, 2},
+			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
+				x.NewEpochISR[1].BrokerEpoch--
+			}, ErrIneligibleReplica},
 	} {
 		req := alterRequest(k, c.sender, topic.ID, p, c.isr...)
 		if c.change != nil {
@@ -370,13 +434,15 @@ func TestAlterPartitionTable(t *testing.T) {
 	if r := k.c.AlterPartition(k.at(), req); !errors.Is(r.Err, ErrStaleBrokerEpoch) {
 		t.Error(r.Err)
 	}
-	if r := k.c.AlterPartition(k.at(), alterRequest(k, 1, topic.ID, p, 1, 2)); len(r.Records) > 0 || r.Reply.(AlterPartitionReply).Partitions[0].State != p {
+	if r := k.c.AlterPartition(k.at(), alterRequest(k, 1, topic.ID, p, 1, 2)); len(r.Records) > 0 ||
+		r.Reply.(AlterPartitionReply).Partitions[0].State != p {
 		t.Errorf("a change of nothing: %s", kinds(r.Records))
 	}
 	req = alterRequest(k, 1, topic.ID, p, 1, 2, 3)
 	req.Topics[0].Partitions[0].NewEpochISR[2].BrokerEpoch = -1
 	r := k.must(k.c.AlterPartition(k.at(), req))
-	if s := r.Reply.(AlterPartitionReply).Partitions[0].State; s.PartitionEpoch != 2 || s.LeaderEpoch != 0 || !slices.Equal(s.ISR, []int32{1, 2, 3}) || !reflect.DeepEqual(s, k.partition("t", 0)) {
+	if s := r.Reply.(AlterPartitionReply).Partitions[0].State; s.PartitionEpoch != 2 || s.LeaderEpoch != 0 ||
+		!slices.Equal(s.ISR, []int32{1, 2, 3}) || !reflect.DeepEqual(s, k.partition("t", 0)) {
 		t.Errorf("grown: %+v", s)
 	}
 	r = k.must(k.c.AlterPartition(k.at(), alterRequest(k, 1, topic.ID, k.partition("t", 0), 1)))
@@ -388,11 +454,13 @@ func TestAlterPartitionTable(t *testing.T) {
 	if err := r.Reply.(AlterPartitionReply).Partitions[0].Err; !errors.Is(err, ErrIneligibleReplica) {
 		t.Error("a fenced member:", err)
 	}
-	k.replay([]metadata.Record{&metadata.PartitionChangeRecord{TopicID: topic.ID, Leader: metadata.LeaderUnchanged, LeaderRecoveryState: -1,
-		Replicas: []int32{4, 3, 1}, AddingReplicas: []int32{4}, RemovingReplicas: []int32{1}}})
+	k.replay([]metadata.Record{&metadata.PartitionChangeRecord{TopicID: topic.ID, Leader: metadata.LeaderUnchanged,
+		LeaderRecoveryState: -1,
+		Replicas:            []int32{4, 3, 1}, AddingReplicas: []int32{4}, RemovingReplicas: []int32{1}}})
 	r = k.must(k.c.AlterPartition(k.at(), alterRequest(k, 1, topic.ID, k.partition("t", 0), 1, 3, 4)))
 	out := r.Reply.(AlterPartitionReply).Partitions[0]
-	if s := k.partition("t", 0); !errors.Is(out.Err, ErrNewLeaderElected) || s.Leader != 4 || s.LeaderEpoch != 1 || !slices.Equal(s.Replicas, []int32{4, 3}) || s.Reassigning() || !slices.Equal(s.ISR, []int32{3, 4}) {
+	if s := k.partition("t", 0); !errors.Is(out.Err, ErrNewLeaderElected) || s.Leader != 4 || s.LeaderEpoch != 1 ||
+		!slices.Equal(s.Replicas, []int32{4, 3}) || s.Reassigning() || !slices.Equal(s.ISR, []int32{3, 4}) {
 		t.Errorf("end of a reassignment: %+v %v", s, out.Err)
 	}
 }
@@ -438,7 +506,8 @@ func TestEligibleLeaderReplicas(t *testing.T) {
 	down(k)
 	unclean := func(id int32) {
 		req := registration(id, 9)
-		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: metadata.FeatureELR, MaxSupportedVersion: 1})
+		req.Features = append(req.Features,
+			kmsg.BrokerRegistrationRequestFeature{Name: metadata.FeatureELR, MaxSupportedVersion: 1})
 		k.c.BrokerConnectionLost(k.now, id)
 		k.must(k.c.RegisterBroker(k.at(), req))
 	}

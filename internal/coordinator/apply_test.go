@@ -10,7 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// offsetsTopicImage is a cluster with __consumer_offsets under this id, its partition led by broker 2 in leader epoch 0.
+// offsetsTopicImage is a cluster with __consumer_offsets under this id, its partition led by broker 2 in leader epoch
+// 0.
 func offsetsTopicImage(t *testing.T, base *metadata.Image, remove, id kafka.UUID) (*metadata.Image, *metadata.Delta) {
 	t.Helper()
 	delta := metadata.NewDelta(base)

@@ -16,7 +16,9 @@ func BenchmarkLoad(b *testing.B) {
 	for g := range 10_000 {
 		batch, id := record.NewBuilder(record.BuilderOptions{}), fmt.Sprint("group-", g)
 		for partition := range int32(100) {
-			key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{Group: id, Topic: "orders", Partition: partition, Value: &group.OffsetCommitValue{ExpireTimestamp: -1}})
+			key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{
+				Group: id, Topic: "orders", Partition: partition, Value: &group.OffsetCommitValue{ExpireTimestamp: -1},
+			})
 			if err := errors.Join(err, batch.Append(0, key, value, nil)); err != nil {
 				b.Fatal(err)
 			}

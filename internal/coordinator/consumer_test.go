@@ -50,10 +50,12 @@ func TestJobsAreBoundedAndTimeOut(t *testing.T) {
 func TestNotAvailableComesBeforeInvalid(t *testing.T) {
 	r := newTestRuntime(newMemoryPartition())
 	r.Close()
-	if _, err := r.ConsumerGroupHeartbeat(t.Context(), group.RequestContext{}, consumerJoin("")); !errors.Is(err, group.ErrCoordinatorNotAvailable) {
+	if _, err := r.ConsumerGroupHeartbeat(t.Context(), group.RequestContext{}, consumerJoin("")); !errors.Is(err,
+		group.ErrCoordinatorNotAvailable) {
 		t.Errorf("heartbeat: %v", err)
 	}
-	if _, err := r.JoinGroup(t.Context(), group.RequestContext{}, kmsg.NewPtrJoinGroupRequest(), nil); !errors.Is(err, group.ErrCoordinatorNotAvailable) {
+	if _, err := r.JoinGroup(t.Context(), group.RequestContext{}, kmsg.NewPtrJoinGroupRequest(), nil); !errors.Is(err,
+		group.ErrCoordinatorNotAvailable) {
 		t.Errorf("join: %v", err)
 	}
 }
@@ -72,14 +74,16 @@ func TestTargetLargerThanABatch(t *testing.T) {
 			if i == members-1 {
 				<-time.After(time.Second) // after the assignment interval, all members are assigned together
 			}
-			if reply, err := r.ConsumerGroupHeartbeat(t.Context(), group.RequestContext{}, consumerJoin(fmt.Sprint("m", i))); err != nil || reply.Err != nil {
+			if reply, err := r.ConsumerGroupHeartbeat(t.Context(), group.RequestContext{},
+				consumerJoin(fmt.Sprint("m", i))); err != nil || reply.Err != nil {
 				t.Fatalf("member %d: %+v, %v", i, reply, err)
 			}
 		}
 		if d, err := r.DescribeConsumerGroup(t.Context(), "g"); err != nil || d.TargetEpoch != d.Epoch {
 			t.Errorf("group epoch %d, target epoch %d, %v", d.Epoch, d.TargetEpoch, err)
 		}
-		if a := r.Activity(); a.Loads != 1 || a.Batches != int64(p.count()) || a.Records != p.end || a.FailedBatches != 0 {
+		if a := r.Activity(); a.Loads != 1 || a.Batches != int64(p.count()) || a.Records != p.end ||
+			a.FailedBatches != 0 {
 			t.Errorf("%+v for %d records in %d batches", a, p.end, p.count())
 		}
 	})

@@ -22,7 +22,8 @@ func writeError(err error) error {
 		errors.Is(err, core.ErrUnknownTopicOrPartition), errors.Is(err, core.ErrTimedOut),
 		errors.Is(err, context.DeadlineExceeded):
 		return shard.ErrCoordinatorNotAvailable
-	case errors.Is(err, core.ErrNotLeaderOrFollower), errors.Is(err, core.ErrFencedLeaderEpoch), errors.As(err, &storage),
+	case errors.Is(err, core.ErrNotLeaderOrFollower), errors.Is(err, core.ErrFencedLeaderEpoch),
+		errors.As(err, &storage),
 		errors.Is(err, shard.ErrNotCoordinator), errors.Is(err, errEndMoved):
 		return shard.ErrNotCoordinator
 	case errors.Is(err, replica.ErrInvalidProducerEpoch), errors.Is(err, replica.ErrInvalidTxnState):

@@ -19,7 +19,10 @@ const txnV2Offsets = 5
 // TxnOffsetCommit stores offsets in a transaction. verify must check with the transaction coordinator that the
 // __consumer_offsets partition is in the transaction, or add it. It is skipped if the partition already has the
 // transaction open.
-func (r *Runtime) TxnOffsetCommit(ctx context.Context, req *kmsg.TxnOffsetCommitRequest, verify func(ctx context.Context, partition int32, add bool) error) (*group.CommitReply, error) {
+func (r *Runtime) TxnOffsetCommit(
+	ctx context.Context, req *kmsg.TxnOffsetCommitRequest,
+	verify func(ctx context.Context, partition int32, add bool) error,
+) (*group.CommitReply, error) {
 	one, err := r.shardOf(req.Group)
 	if err == nil {
 		err = one.unavailable()
@@ -37,11 +40,12 @@ func (r *Runtime) TxnOffsetCommit(ctx context.Context, req *kmsg.TxnOffsetCommit
 			return nil, err
 		}
 	}
-	return call[*group.CommitReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to shard.ReplyTo) group.Effects {
-		fx := s.TxnOffsetCommit(now, to, req)
-		fx.Guard = guard
-		return fx
-	})
+	return call[*group.CommitReply](ctx, r.host, req.Group,
+		func(s *group.Shard, now time.Time, to shard.ReplyTo) group.Effects {
+			fx := s.TxnOffsetCommit(now, to, req)
+			fx.Guard = guard
+			return fx
+		})
 }
 
 // CompleteTransaction writes a marker to a __consumer_offsets partition through its shard, which commits or drops the

@@ -32,7 +32,9 @@ func TestRejectedProducerDoesNotFailOtherRequests(t *testing.T) {
 	inTxn := func(t *testing.T, r *Runtime, groupID string, producer int64) error {
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
 		req.Version, req.TransactionalID, req.Group, req.ProducerID = 3, groupID, groupID, producer
-		req.Topics = []kmsg.TxnOffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 5}}}}
+		req.Topics = []kmsg.TxnOffsetCommitRequestTopic{
+			{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 5}}},
+		}
 		reply, err := r.TxnOffsetCommit(t.Context(), req, nil)
 		if err != nil {
 			return err

@@ -83,8 +83,10 @@ func newHost[S machine[R], R any](k kind[S, R], logger *slog.Logger, now func() 
 		logger = slog.Default()
 	}
 	return &host[S, R]{
-		kind: k, logger: logger, now: now, slots: make(chan struct{}, maxConcurrentLoads), shards: map[int32]*runner[S, R]{},
-		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[shard.ReplyTo]chan shard.Response{}, logless: map[int32]bool{},
+		kind: k, logger: logger, now: now, slots: make(chan struct{}, maxConcurrentLoads),
+		shards:  map[int32]*runner[S, R]{},
+		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[shard.ReplyTo]chan shard.Response{},
+		logless: map[int32]bool{},
 	}
 }
 
@@ -251,13 +253,18 @@ func (h *host[S, R]) forget(to shard.ReplyTo) {
 }
 
 // call runs a request on the shard of an id and waits for the reply.
-func call[T shard.Response, S machine[R], R any](ctx context.Context, h *host[S, R], id string, request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R]) (T, error) {
+func call[T shard.Response, S machine[R], R any](
+	ctx context.Context, h *host[S, R], id string, request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R],
+) (T, error) {
 	return callAndPark[T](ctx, h, id, nil, request)
 }
 
 // callAndPark is like call, for requests that can wait for a long time. parked, if not nil, is called on the caller's
 // goroutine once the shard has consumed the request without replying.
-func callAndPark[T shard.Response, S machine[R], R any](ctx context.Context, h *host[S, R], id string, parked func(), request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R]) (T, error) {
+func callAndPark[T shard.Response, S machine[R], R any](
+	ctx context.Context, h *host[S, R], id string, parked func(),
+	request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R],
+) (T, error) {
 	var none T
 	one, err := h.shardOf(id)
 	if err != nil {
@@ -305,7 +312,9 @@ func callAndPark[T shard.Response, S machine[R], R any](ctx context.Context, h *
 }
 
 // read runs a read-only function on a shard's goroutine.
-func read[T any, S machine[R], R any](ctx context.Context, one *runner[S, R], look func(s S, now time.Time) T) (T, error) {
+func read[T any, S machine[R], R any](
+	ctx context.Context, one *runner[S, R], look func(s S, now time.Time) T,
+) (T, error) {
 	var none T
 	seen := make(chan T, 1)
 	if err := one.enqueue(ctx, func(r *runner[S, R]) { seen <- look(r.shard, r.now()) }); err != nil {
@@ -322,7 +331,9 @@ func read[T any, S machine[R], R any](ctx context.Context, one *runner[S, R], lo
 }
 
 // apply loads and unloads shards to match img, and returns the previous image. See Runtime.Apply.
-func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metadata.Image, delta *metadata.Delta) (before *metadata.Image) {
+func (h *host[S, R]) apply(
+	brokerID int32, replicas *replica.Manager, img *metadata.Image, delta *metadata.Delta,
+) (before *metadata.Image) {
 	before = h.image.Swap(img)
 	if before == nil {
 		before = metadata.EmptyImage()
@@ -374,7 +385,8 @@ func (h *host[S, R]) follow(brokerID int32, replicas *replica.Manager, topic *me
 	}
 	hosted, err := replicas.Partition(h.kind.topic, id)
 	if err != nil {
-		h.logger.Error("cannot load coordinator partition: its log is not open", "topic", h.kind.topic, "partition", id, "leaderEpoch", state.LeaderEpoch, "cause", err)
+		h.logger.Error("cannot load coordinator partition: its log is not open", "topic", h.kind.topic, "partition", id,
+			"leaderEpoch", state.LeaderEpoch, "cause", err)
 		h.Resigned(id, -1)
 		h.logless[id] = true
 		return

@@ -38,7 +38,8 @@ func TestG057_min_isr_is_lost(t *testing.T) {
 		r := newTestRuntime(p)
 		defer r.Close()
 		synctest.Wait()
-		if reply, err := r.OffsetCommit(t.Context(), commitOf("kept", 0, 5, 3)); err != nil || commitError(reply) != nil {
+		if reply, err := r.OffsetCommit(t.Context(), commitOf("kept", 0, 5, 3)); err != nil ||
+			commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
 		waiting, err := r.JoinGroup(t.Context(), group.RequestContext{}, joinOf("waiting", ""), nil)
@@ -48,14 +49,18 @@ func TestG057_min_isr_is_lost(t *testing.T) {
 		records := p.count()
 
 		p.fail(errNotEnough)
-		if joined, err := r.JoinGroup(t.Context(), group.RequestContext{}, joinOf("new", ""), nil); err != nil || !errors.Is(joined.Err, group.ErrCoordinatorNotAvailable) {
+		if joined, err := r.JoinGroup(t.Context(), group.RequestContext{}, joinOf("new", ""), nil); err != nil ||
+			!errors.Is(joined.Err, group.ErrCoordinatorNotAvailable) {
 			t.Errorf("join: %+v, %v", joined, err)
 		}
-		if synced, err := r.SyncGroup(t.Context(), syncOf("waiting", waiting.MemberID, waiting.Generation), nil); err != nil || !errors.Is(synced.Err, group.ErrCoordinatorNotAvailable) || len(synced.Assignment) != 0 {
+		if synced, err := r.SyncGroup(t.Context(), syncOf("waiting", waiting.MemberID, waiting.Generation),
+			nil); err != nil || !errors.Is(synced.Err, group.ErrCoordinatorNotAvailable) ||
+			len(synced.Assignment) != 0 {
 			t.Errorf("sync: %+v, %v", synced, err)
 		}
 		for _, id := range []string{"kept", "fresh"} {
-			if reply, err := r.OffsetCommit(t.Context(), commitOf(id, 0, 9, 3)); err != nil || !errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) {
+			if reply, err := r.OffsetCommit(t.Context(), commitOf(id, 0, 9, 3)); err != nil ||
+				!errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) {
 				t.Errorf("commit to %s: %+v, %v", id, reply, err)
 			}
 		}
@@ -71,7 +76,8 @@ func TestG057_min_isr_is_lost(t *testing.T) {
 				t.Errorf("%d batches were written, %v", p.count()-records, err)
 			}
 			for _, stable := range []bool{false, true} {
-				if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), stable); err != nil || reply.Err != nil || reply.Topics[0].Partitions[0].Offset != 5 {
+				if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), stable); err != nil || reply.Err != nil ||
+					reply.Topics[0].Partitions[0].Offset != 5 {
 					t.Errorf("stable %t: %+v, %v", stable, reply, err)
 				}
 			}
@@ -84,15 +90,20 @@ func TestG057_min_isr_is_lost(t *testing.T) {
 		go func() { _, _ = r.OffsetCommit(t.Context(), commitOf("kept", 0, 6, 3)) }()
 		synctest.Wait()
 		before := time.Now()
-		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), true); err == nil && !errors.Is(reply.Err, group.ErrCoordinatorNotAvailable) || err != nil && !errors.Is(err, group.ErrCoordinatorNotAvailable) || time.Since(before) > 5*time.Second {
-			t.Errorf("stable fetch behind a write that is not replicated: %+v, %v, after %v", reply, err, time.Since(before))
+		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), true); err == nil &&
+			!errors.Is(reply.Err, group.ErrCoordinatorNotAvailable) ||
+			err != nil && !errors.Is(err, group.ErrCoordinatorNotAvailable) || time.Since(before) > 5*time.Second {
+			t.Errorf("stable fetch behind a write that is not replicated: %+v, %v, after %v", reply, err,
+				time.Since(before))
 		}
-		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), false); err != nil || reply.Topics[0].Partitions[0].Offset != 5 {
+		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), false); err != nil ||
+			reply.Topics[0].Partitions[0].Offset != 5 {
 			t.Errorf("a write that is not replicated is visible: %+v, %v", reply, err)
 		}
 		p.release()
 		synctest.Wait()
-		if joined, err := r.JoinGroup(t.Context(), group.RequestContext{}, joinOf("new", ""), nil); err != nil || joined.Err != nil || joined.Generation != 1 {
+		if joined, err := r.JoinGroup(t.Context(), group.RequestContext{}, joinOf("new", ""), nil); err != nil ||
+			joined.Err != nil || joined.Generation != 1 {
 			t.Errorf("join afterwards: %+v, %v", joined, err)
 		}
 	})

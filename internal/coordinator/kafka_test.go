@@ -11,8 +11,10 @@ import (
 )
 
 func TestG060_segment_written_by_kafka(t *testing.T) {
-	// A segment of __consumer_offsets that Apache Kafka 4.4 wrote loads to the groups and offsets that its own tools show.
-	segment, err := os.ReadFile("../../test/reference/testdata/kafka-4.4.0/datadir/__consumer_offsets-0/00000000000000000000.log")
+	// A segment of __consumer_offsets that Apache Kafka 4.4 wrote loads to the groups and offsets that its own tools
+	// show.
+	segment, err := os.ReadFile(
+		"../../test/reference/testdata/kafka-4.4.0/datadir/__consumer_offsets-0/00000000000000000000.log")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +43,10 @@ func TestG060_segment_written_by_kafka(t *testing.T) {
 		for _, g := range listed {
 			got[g.Group] = g
 		}
-		for id, kind := range map[string][2]string{"tx-group": {"", "classic"}, "classic-group": {"consumer", "classic"}, "consumer-group": {"consumer", "consumer"}} {
+		for id, kind := range map[string][2]string{
+			"tx-group": {"", "classic"}, "classic-group": {"consumer", "classic"},
+			"consumer-group": {"consumer", "consumer"},
+		} {
 			if g, ok := got[id]; !ok || g.State != "Empty" || g.ProtocolType != kind[0] || g.Type != kind[1] {
 				t.Errorf("%s: %+v, %t", id, g, ok)
 			}
@@ -58,10 +63,13 @@ func TestG060_segment_written_by_kafka(t *testing.T) {
 			metadata  string
 		}
 		for id, want := range map[string][]offset{
-			"tx-group":       {{"codecs", 0, 42, 0, "by tx-1"}},
-			"classic-group":  {{"codecs", 0, 100, 0, "codecs done"}, {"shapes", 0, 3, -1, ""}, {"shapes", 1, 1, 0, ""}},
-			"consumer-group": {{"idempotent", 0, 21, 0, ""}, {"shapes", 0, 5, 0, ""}, {"shapes", 1, 3, 0, ""}, {"shapes", 2, 0, -1, ""}},
-			"deleted-group":  nil,
+			"tx-group":      {{"codecs", 0, 42, 0, "by tx-1"}},
+			"classic-group": {{"codecs", 0, 100, 0, "codecs done"}, {"shapes", 0, 3, -1, ""}, {"shapes", 1, 1, 0, ""}},
+			"consumer-group": {
+				{"idempotent", 0, 21, 0, ""}, {"shapes", 0, 5, 0, ""}, {"shapes", 1, 3, 0, ""},
+				{"shapes", 2, 0, -1, ""},
+			},
+			"deleted-group": nil,
 		} {
 			reply, err := r.OffsetFetch(t.Context(), fetchOf(id), true)
 			if err != nil || reply.Err != nil {

@@ -91,7 +91,9 @@ type markerResult struct {
 	outcomes [][]MarkerOutcome
 }
 
-func newMarkerSender(h *host[*txn.Shard, *txn.Record], self int32, write func(context.Context, int32, []Marker) [][]MarkerOutcome) *markerSender {
+func newMarkerSender(
+	h *host[*txn.Shard, *txn.Record], self int32, write func(context.Context, int32, []Marker) [][]MarkerOutcome,
+) *markerSender {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &markerSender{
 		host: h, self: self, write: write, wake: make(chan struct{}, 1), end: cancel, closed: make(chan struct{}),
@@ -110,7 +112,9 @@ func (m *markerSender) close() {
 func (m *markerSender) send(owner *txnRunner, markers []txn.Marker) {
 	m.mu.Lock()
 	for _, marker := range markers {
-		m.inbox = append(m.inbox, &markerTask{owner: owner, load: owner.loads.Load(), marker: marker, partitions: marker.Partitions})
+		m.inbox = append(m.inbox, &markerTask{
+			owner: owner, load: owner.loads.Load(), marker: marker, partitions: marker.Partitions,
+		})
 	}
 	m.mu.Unlock()
 	m.signal()
@@ -200,7 +204,9 @@ func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 }
 
 // request sends markers to a broker in the background and delivers the outcome to m.results.
-func (m *markerSender) request(ctx context.Context, requests *sync.WaitGroup, broker int32, tasks []*markerTask) *markerRequest {
+func (m *markerSender) request(
+	ctx context.Context, requests *sync.WaitGroup, broker int32, tasks []*markerTask,
+) *markerRequest {
 	wanted, cancel := context.WithCancel(ctx)
 	requests.Go(func() {
 		defer cancel()
@@ -234,8 +240,9 @@ func markersOf(tasks []*markerTask) []Marker {
 	markers := make([]Marker, len(tasks))
 	for i, t := range tasks {
 		markers[i] = Marker{
-			ProducerID: t.marker.ProducerID, ProducerEpoch: t.marker.ProducerEpoch, Commit: t.marker.Commit, CoordinatorEpoch: t.owner.epoch,
-			Version: t.marker.Version, Partitions: t.partitions,
+			ProducerID: t.marker.ProducerID, ProducerEpoch: t.marker.ProducerEpoch, Commit: t.marker.Commit,
+			CoordinatorEpoch: t.owner.epoch,
+			Version:          t.marker.Version, Partitions: t.partitions,
 		}
 	}
 	return markers
@@ -264,7 +271,8 @@ func (m *markerSender) route(ctx context.Context, t *markerTask) {
 		}
 	}
 	if len(gone) > 0 {
-		m.host.logger.Info("skipping transaction markers for deleted partitions", "transactionalId", t.marker.ID, "producerId", t.marker.ProducerID, "partitions", gone)
+		m.host.logger.Info("skipping transaction markers for deleted partitions", "transactionalId", t.marker.ID,
+			"producerId", t.marker.ProducerID, "partitions", gone)
 		t.written(ctx, gone)
 	}
 	if len(leaderless) > 0 {
@@ -310,8 +318,10 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 				written = append(written, tp)
 			case MarkerRejected:
 				rejected = true
-				m.host.logger.Warn("transaction marker rejected: fenced by a newer epoch", "transactionalId", t.marker.ID,
-					"producerId", t.marker.ProducerID, "producerEpoch", t.marker.ProducerEpoch, "coordinatorEpoch", t.owner.epoch, "topic", tp.Topic, "partition", tp.Partition)
+				m.host.logger.Warn("transaction marker rejected: fenced by a newer epoch",
+					"transactionalId", t.marker.ID,
+					"producerId", t.marker.ProducerID, "producerEpoch", t.marker.ProducerEpoch,
+					"coordinatorEpoch", t.owner.epoch, "topic", tp.Topic, "partition", tp.Partition)
 			default:
 				retry = append(retry, tp)
 			}

@@ -17,7 +17,8 @@ type replicaPartition struct {
 
 func (r replicaPartition) Append(batch record.Batch, leaderEpoch int32, expectedEnd int64, opts AppendOptions) error {
 	guard, _ := opts.Guard.(replica.TxnGuard)
-	_, _, err := r.p.AppendCoordinator(batch, leaderEpoch, expectedEnd, replica.CoordinatorAppend{Guard: guard, TxnV2: opts.TxnV2})
+	_, _, err := r.p.AppendCoordinator(batch, leaderEpoch, expectedEnd,
+		replica.CoordinatorAppend{Guard: guard, TxnV2: opts.TxnV2})
 	var moved *replica.UnexpectedOffsetError
 	if errors.As(err, &moved) {
 		return errors.Join(errEndMoved, err)

@@ -40,7 +40,9 @@ func offsetsLedBy(t *testing.T, leader, epoch int32) *metadata.Image {
 	delta, id, both := metadata.NewDelta(metadata.EmptyImage()), kafka.UUID{1}, []int32{1, 2}
 	for i, rec := range []metadata.Record{
 		&metadata.TopicRecord{Name: kafka.GroupTopic, TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, Replicas: both, ISR: both, Leader: leader, LeaderEpoch: epoch, PartitionEpoch: epoch},
+		&metadata.PartitionRecord{
+			TopicID: id, Replicas: both, ISR: both, Leader: leader, LeaderEpoch: epoch, PartitionEpoch: epoch,
+		},
 	} {
 		if err := delta.Replay(rec, int64(i)); err != nil {
 			t.Fatal(err)

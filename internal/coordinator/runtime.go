@@ -118,7 +118,9 @@ func (r *Runtime) watchLoad() (seen func(group.Record), loaded func(*group.Shard
 // TopicsDeleted removes all groups' offsets for deleted topics. Loading shards are skipped; see watchLoad.
 func (r *Runtime) TopicsDeleted(ctx context.Context, topics []group.DeletedTopic) {
 	for _, one := range r.all() {
-		_ = one.enqueue(ctx, func(r *runner[*group.Shard, group.Record]) { r.applyEffects(r.shard.TopicsDeleted(topics)) })
+		_ = one.enqueue(ctx, func(r *runner[*group.Shard, group.Record]) {
+			r.applyEffects(r.shard.TopicsDeleted(topics))
+		})
 	}
 }
 
@@ -143,44 +145,54 @@ func (r *Runtime) gone(stored storedTopics) []group.DeletedTopic {
 
 // JoinGroup handles a JoinGroup request and may block for a whole rebalance. parked is called when it starts waiting,
 // after which req is no longer used.
-func (r *Runtime) JoinGroup(ctx context.Context, client group.RequestContext, req *kmsg.JoinGroupRequest, parked func()) (*group.JoinReply, error) {
+func (r *Runtime) JoinGroup(
+	ctx context.Context, client group.RequestContext, req *kmsg.JoinGroupRequest, parked func(),
+) (*group.JoinReply, error) {
 	if err := r.config.ValidateJoin(req); err != nil && !r.isClosed() {
 		return &group.JoinReply{Err: err, Generation: -1, MemberID: req.MemberID}, nil
 	}
-	return callAndPark[*group.JoinReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.JoinGroup(now, to, client, req)
-	})
+	return callAndPark[*group.JoinReply](ctx, r.host, req.Group, parked,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.JoinGroup(now, to, client, req)
+		})
 }
 
 // SyncGroup handles a SyncGroup request and may block until the leader syncs. See JoinGroup for parked.
 func (r *Runtime) SyncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, parked func()) (*group.SyncReply, error) {
-	return callAndPark[*group.SyncReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.SyncGroup(now, to, req)
-	})
+	return callAndPark[*group.SyncReply](ctx, r.host, req.Group, parked,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.SyncGroup(now, to, req)
+		})
 }
 
 // Heartbeat handles a classic Heartbeat request.
 func (r *Runtime) Heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest) (*group.HeartbeatReply, error) {
-	return call[*group.HeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.Heartbeat(now, to, req)
-	})
+	return call[*group.HeartbeatReply](ctx, r.host, req.Group,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.Heartbeat(now, to, req)
+		})
 }
 
 // LeaveGroup handles a LeaveGroup request.
 func (r *Runtime) LeaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest) (*group.LeaveReply, error) {
-	return call[*group.LeaveReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.LeaveGroup(now, to, req)
-	})
+	return call[*group.LeaveReply](ctx, r.host, req.Group,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.LeaveGroup(now, to, req)
+		})
 }
 
 // ConsumerGroupHeartbeat handles a ConsumerGroupHeartbeat request (KIP-848).
-func (r *Runtime) ConsumerGroupHeartbeat(ctx context.Context, client group.RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
-	if err := r.config.ValidateConsumerHeartbeat(req); err != nil && !r.isClosed() { // COORDINATOR_NOT_AVAILABLE takes precedence
+func (r *Runtime) ConsumerGroupHeartbeat(
+	ctx context.Context, client group.RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest,
+) (*group.ConsumerHeartbeatReply, error) {
+	if err := r.config.ValidateConsumerHeartbeat(req); err != nil && !r.isClosed() {
+		// COORDINATOR_NOT_AVAILABLE takes precedence
 		return &group.ConsumerHeartbeatReply{Err: err}, nil
 	}
-	return call[*group.ConsumerHeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.ConsumerGroupHeartbeat(now, to, client, req)
-	})
+	return call[*group.ConsumerHeartbeatReply](ctx, r.host, req.Group,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.ConsumerGroupHeartbeat(now, to, client, req)
+		})
 }
 
 // DescribeConsumerGroup describes one KIP-848 group.
@@ -196,18 +208,20 @@ func (r *Runtime) DescribeConsumerGroup(ctx context.Context, groupID string) (gr
 
 // OffsetCommit stores offsets and returns once they are replicated.
 func (r *Runtime) OffsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) (*group.CommitReply, error) {
-	return call[*group.CommitReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.OffsetCommit(now, to, req)
-	})
+	return call[*group.CommitReply](ctx, r.host, req.Group,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.OffsetCommit(now, to, req)
+		})
 }
 
 // OffsetFetch returns a group's committed offsets. With stable, it waits for commits in flight and reports offsets that
 // are pending in a transaction as unstable (KIP-447).
 func (r *Runtime) OffsetFetch(ctx context.Context, req group.FetchRequest, stable bool) (*group.FetchReply, error) {
 	if stable {
-		return call[*group.FetchReply](ctx, r.host, req.Group, func(s *group.Shard, _ time.Time, to group.ReplyTo) group.Effects {
-			return s.FetchStable(to, req)
-		})
+		return call[*group.FetchReply](ctx, r.host, req.Group,
+			func(s *group.Shard, _ time.Time, to group.ReplyTo) group.Effects {
+				return s.FetchStable(to, req)
+			})
 	}
 	one, err := r.shardOf(req.Group)
 	if err != nil {
@@ -218,9 +232,10 @@ func (r *Runtime) OffsetFetch(ctx context.Context, req group.FetchRequest, stabl
 
 // OffsetDelete handles an OffsetDelete request (KIP-496).
 func (r *Runtime) OffsetDelete(ctx context.Context, req *kmsg.OffsetDeleteRequest) (*group.OffsetDeleteReply, error) {
-	return call[*group.OffsetDeleteReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.OffsetDelete(now, to, req)
-	})
+	return call[*group.OffsetDeleteReply](ctx, r.host, req.Group,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.OffsetDelete(now, to, req)
+		})
 }
 
 // DescribeGroup describes one classic group.
@@ -229,7 +244,9 @@ func (r *Runtime) DescribeGroup(ctx context.Context, groupID string) (group.Desc
 	if err != nil {
 		return group.DescribedGroup{}, err
 	}
-	return read(ctx, one, func(s *group.Shard, now time.Time) group.DescribedGroup { return s.DescribeGroup(now, groupID) })
+	return read(ctx, one, func(s *group.Shard, now time.Time) group.DescribedGroup {
+		return s.DescribeGroup(now, groupID)
+	})
 }
 
 // ListGroups lists the groups of all shards. It skips unloading shards, and returns ErrLoading rather than an
@@ -240,7 +257,9 @@ func (r *Runtime) ListGroups(ctx context.Context, states, types []string) ([]gro
 	}
 	var listed []group.ListedGroup
 	for _, one := range r.all() {
-		part, err := read(ctx, one, func(s *group.Shard, now time.Time) []group.ListedGroup { return s.ListGroups(now, states, types) })
+		part, err := read(ctx, one, func(s *group.Shard, now time.Time) []group.ListedGroup {
+			return s.ListGroups(now, states, types)
+		})
 		switch {
 		case err == nil:
 			listed = append(listed, part...)
@@ -272,7 +291,8 @@ func (r *Runtime) Stats(ctx context.Context) (sum group.Stats, loaded int) {
 
 // DeleteGroup deletes one group.
 func (r *Runtime) DeleteGroup(ctx context.Context, groupID string) (*group.DeleteReply, error) {
-	return call[*group.DeleteReply](ctx, r.host, groupID, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-		return s.DeleteGroup(now, to, groupID)
-	})
+	return call[*group.DeleteReply](ctx, r.host, groupID,
+		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+			return s.DeleteGroup(now, to, groupID)
+		})
 }

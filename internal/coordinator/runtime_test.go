@@ -153,7 +153,8 @@ func TestUnreplicatedCommitTimesOut(t *testing.T) {
 		p.hold()
 		start := time.Now()
 		reply, err := r.OffsetCommit(t.Context(), commitOf("g", 0, 5, 3))
-		if err != nil || !errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) || time.Since(start) != 5*time.Second {
+		if err != nil || !errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) ||
+			time.Since(start) != 5*time.Second {
 			t.Fatalf("after %s: %+v, %v", time.Since(start), reply, err)
 		}
 		<-time.After(time.Minute)
@@ -172,11 +173,14 @@ func TestMovedEndReloads(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
 		defer r.Close()
-		if reply, err := waitActive(t, r).OffsetCommit(t.Context(), commitOf("g", 0, 5, 3)); err != nil || commitError(reply) != nil {
+		if reply, err := waitActive(t, r).OffsetCommit(t.Context(), commitOf("g", 0, 5, 3)); err != nil ||
+			commitError(reply) != nil {
 			t.Fatal(err)
 		}
 		stranger := record.NewBuilder(record.BuilderOptions{})
-		key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{Group: "other", Topic: "t", Value: &group.OffsetCommitValue{Offset: 9, LeaderEpoch: 1, ExpireTimestamp: -1}})
+		key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{
+			Group: "other", Topic: "t", Value: &group.OffsetCommitValue{Offset: 9, LeaderEpoch: 1, ExpireTimestamp: -1},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -255,7 +259,8 @@ func TestPartitionForIsJavasHash(t *testing.T) {
 		t.Fatal("a partition was named before the topic exists")
 	}
 	r.SetPartitions(50)
-	for id, hash := range map[string]int32{"": 0, "a": 97, "group": 98629247, "test-group": 627841412, "\U0001f600": 1772899,
+	for id, hash := range map[string]int32{"": 0, "a": 97, "group": 98629247, "test-group": 627841412,
+		"\U0001f600": 1772899,
 		"dump-group": 499384986 /* the hash is negative */, "polygenelubricants": 0 /* the hash is -2^31 */} {
 		if got, _ := r.PartitionFor(id); got != hash%50 {
 			t.Errorf("%q: partition %d, want %d", id, got, hash%50)
@@ -273,11 +278,15 @@ func TestG056_loading(t *testing.T) {
 		synctest.Wait()
 		join := kmsg.NewPtrJoinGroupRequest()
 		join.Group, join.SessionTimeoutMillis = "g", 6000
-		sync, beat, leave := kmsg.NewPtrSyncGroupRequest(), kmsg.NewPtrHeartbeatRequest(), kmsg.NewPtrLeaveGroupRequest()
+		sync, beat, leave := kmsg.NewPtrSyncGroupRequest(), kmsg.NewPtrHeartbeatRequest(),
+			kmsg.NewPtrLeaveGroupRequest()
 		sync.Group, beat.Group, leave.Group = "g", "g", "g"
 		ctx := t.Context()
 		for name, request := range map[string]func() error{
-			"JoinGroup":           func() error { _, err := r.JoinGroup(ctx, group.RequestContext{}, join, nil); return err },
+			"JoinGroup": func() error {
+				_, err := r.JoinGroup(ctx, group.RequestContext{}, join, nil)
+				return err
+			},
 			"SyncGroup":           func() error { _, err := r.SyncGroup(ctx, sync, nil); return err },
 			"Heartbeat":           func() error { _, err := r.Heartbeat(ctx, beat); return err },
 			"LeaveGroup":          func() error { _, err := r.LeaveGroup(ctx, leave); return err },
@@ -326,7 +335,8 @@ func TestWritesLargerThanABatch(t *testing.T) {
 			t.Errorf("what was rejected is there: %+v, %v", fetched, err)
 		}
 		for i := range int32(60) {
-			if reply, err := r.OffsetCommit(t.Context(), commitOf("g", i, 1, 1)); err != nil || commitError(reply) != nil {
+			if reply, err := r.OffsetCommit(t.Context(), commitOf("g", i, 1, 1)); err != nil ||
+				commitError(reply) != nil {
 				t.Fatal(err, commitError(reply))
 			}
 		}
@@ -363,12 +373,14 @@ func TestB128_a_new_coordinator_never_reads_behind_the_old(t *testing.T) {
 		r = newTestRuntime(p)
 		defer r.Close()
 		synctest.Wait()
-		if reply, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, ErrLoading) && (err != nil || !errors.Is(reply.Err, ErrLoading)) {
+		if reply, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, ErrLoading) &&
+			(err != nil || !errors.Is(reply.Err, ErrLoading)) {
 			t.Errorf("before its high watermark is known: %+v, %v", reply, err)
 		}
 		p.release()
 		synctest.Wait()
-		if reply, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil || reply.Err != nil || reply.Topics[0].Partitions[0].Offset != 6 {
+		if reply, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil || reply.Err != nil ||
+			reply.Topics[0].Partitions[0].Offset != 6 {
 			t.Errorf("afterwards: %+v, %v", reply, err)
 		}
 	})

@@ -92,8 +92,10 @@ func (h *host[S, R]) newRunner(partition int32, p Partition, epoch int32) *runne
 	ctx, cancel := context.WithCancel(context.Background())
 	one := &runner[S, R]{
 		kind: &h.kind, id: partition, partition: p, epoch: epoch, deliver: h.deliver,
-		logger: h.logger.With("topic", h.kind.topic, "partition", partition), notes: h.logger, now: h.now, slots: h.slots, workers: h.workers, counts: &h.counts,
-		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, life: ctx, done: make(chan struct{}),
+		logger: h.logger.With("topic", h.kind.topic, "partition", partition), notes: h.logger, now: h.now,
+		slots: h.slots, workers: h.workers, counts: &h.counts,
+		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, life: ctx,
+		done: make(chan struct{}),
 	}
 	go one.run(ctx)
 	return one
@@ -162,7 +164,8 @@ func (r *runner[S, R]) run(ctx context.Context) {
 		loaded, err := r.load(ctx)
 		if err != nil {
 			if ctx.Err() == nil {
-				r.logger.Error("coordinator partition failed to load; it is unavailable until the next leader epoch", "leaderEpoch", r.epoch, "cause", err)
+				r.logger.Error("coordinator partition failed to load; it is unavailable until the next leader epoch",
+					"leaderEpoch", r.epoch, "cause", err)
 			}
 			return // queued requests fail when r.done is closed
 		}
@@ -225,7 +228,8 @@ func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R
 	if records == 0 {
 		level = slog.LevelDebug // a new topic has 50 empty partitions
 	}
-	r.logger.Log(ctx, level, "coordinator partition loaded", "leaderEpoch", r.epoch, "records", records, "endOffset", end, "took", r.now().Sub(start))
+	r.logger.Log(ctx, level, "coordinator partition loaded", "leaderEpoch", r.epoch, "records", records,
+		"endOffset", end, "took", r.now().Sub(start))
 	return loaded, nil
 }
 
@@ -256,7 +260,8 @@ func (r *runner[S, R]) replayBatch(b record.Batch, seen func(R)) (records int, e
 		rec := it.Record()
 		offset := b.OffsetOf(rec)
 		if b.IsControl() {
-			if kind, err := record.ParseControlKey(rec.Key); err == nil && (kind == record.Commit || kind == record.Abort) {
+			if kind, err := record.ParseControlKey(rec.Key); err == nil &&
+				(kind == record.Commit || kind == record.Abort) {
 				r.shard.ReplayEndTxn(offset, b.ProducerID(), kind == record.Commit)
 			}
 			continue
@@ -409,7 +414,8 @@ func (r *runner[S, R]) runInBackground(work func(context.Context) any) {
 		ctx, cancel := context.WithTimeout(r.life, jobTimeout)
 		outcome := work(ctx)
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			r.logger.Warn("resolving a group's regular expressions timed out; keeping the previous topics", "limit", jobTimeout)
+			r.logger.Warn("resolving a group's regular expressions timed out; keeping the previous topics",
+				"limit", jobTimeout)
 		}
 		cancel()
 		<-r.workers
@@ -441,7 +447,8 @@ func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
 		one := record.MaxRecordSize(key, value, nil)
 		size += one
 		if record.HeaderSize+one > limit || !fx.Splittable && record.HeaderSize+size > limit {
-			return nil, fmt.Errorf("%d bytes of records do not fit in a batch of %d: %w", size, limit, shard.ErrUnknownServer)
+			return nil, fmt.Errorf("%d bytes of records do not fit in a batch of %d: %w", size, limit,
+				shard.ErrUnknownServer)
 		}
 	}
 	if fx.HasProducer || r.batch != nil && r.batch.builder.Size()+size > limit {
@@ -478,7 +485,10 @@ func (r *runner[S, R]) begin(fx shard.Effects[R]) {
 		opts.Transactional = true
 		opts.Producer = &record.Producer{ID: fx.ProducerID, Epoch: fx.ProducerEpoch, BaseSequence: record.NoSequence}
 	}
-	r.batch = &pending{builder: record.NewBuilder(opts), base: r.end, last: r.end - 1, expires: r.now().Add(r.timeout), txn: fx.HasProducer, opts: AppendOptions{Guard: fx.Guard}}
+	r.batch = &pending{
+		builder: record.NewBuilder(opts), base: r.end, last: r.end - 1, expires: r.now().Add(r.timeout),
+		txn: fx.HasProducer, opts: AppendOptions{Guard: fx.Guard},
+	}
 }
 
 // flush appends the open batch. On failure it rolls the shard back to the batch's base offset and fails the batch's
@@ -497,7 +507,8 @@ func (r *runner[S, R]) flush() error {
 		return nil
 	}
 	r.counts.failed.Add(1)
-	r.logger.Warn("failed to append coordinator records", "leaderEpoch", r.epoch, "baseOffset", b.base, "records", b.last-b.base+1, "cause", err)
+	r.logger.Warn("failed to append coordinator records", "leaderEpoch", r.epoch, "baseOffset", b.base,
+		"records", b.last-b.base+1, "cause", err)
 	r.shard.Revert(b.base)
 	r.end = b.base
 	if errors.Is(err, errEndMoved) {

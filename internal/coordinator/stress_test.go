@@ -39,7 +39,10 @@ func (p *memoryPartition) truncate(rng *rand.Rand) {
 func (p *memoryPartition) stranger(t *testing.T, offset int64) {
 	t.Helper()
 	b := record.NewBuilder(record.BuilderOptions{})
-	key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{Group: "stranger", Topic: "t", Value: &group.OffsetCommitValue{Offset: offset, LeaderEpoch: 1, ExpireTimestamp: -1}})
+	key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{
+		Group: "stranger", Topic: "t",
+		Value: &group.OffsetCommitValue{Offset: offset, LeaderEpoch: 1, ExpireTimestamp: -1},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,7 +167,10 @@ func stress(t *testing.T, seed uint64) {
 }
 
 func checkRetriable(t *testing.T, err error) {
-	for _, known := range []error{ErrLoading, group.ErrNotCoordinator, group.ErrCoordinatorNotAvailable, group.ErrRebalanceInProgress, group.ErrUnknownMemberID, group.ErrIllegalGeneration, context.DeadlineExceeded} {
+	for _, known := range []error{
+		ErrLoading, group.ErrNotCoordinator, group.ErrCoordinatorNotAvailable, group.ErrRebalanceInProgress,
+		group.ErrUnknownMemberID, group.ErrIllegalGeneration, context.DeadlineExceeded,
+	} {
 		if errors.Is(err, known) {
 			return
 		}
@@ -204,7 +210,8 @@ func stay(ctx context.Context, r *Runtime, groupID string, joined *group.JoinRep
 	sync := kmsg.NewPtrSyncGroupRequest()
 	sync.Version, sync.Group, sync.MemberID, sync.Generation = 3, groupID, joined.MemberID, joined.Generation
 	for _, m := range joined.Members {
-		sync.GroupAssignment = append(sync.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: m.MemberID, MemberAssignment: []byte{2}})
+		sync.GroupAssignment = append(sync.GroupAssignment,
+			kmsg.SyncGroupRequestGroupAssignment{MemberID: m.MemberID, MemberAssignment: []byte{2}})
 	}
 	synced, err := r.SyncGroup(ctx, sync, nil)
 	if err == nil {
@@ -231,9 +238,18 @@ func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 		b := record.NewBuilder(record.BuilderOptions{})
 		gone, kept := [16]byte{15: 9}, kafka.UUID{15: 7}
 		for i, c := range []group.OffsetCommitRecord{
-			{Group: "g", Topic: "t", Partition: 0, Value: &group.OffsetCommitValue{Offset: 1, TopicID: gone, ExpireTimestamp: -1}},
-			{Group: "g", Topic: "t", Partition: 1, Value: &group.OffsetCommitValue{Offset: 2, TopicID: kept, ExpireTimestamp: -1}},
-			{Group: "h", Topic: "deleted", Partition: 0, Value: &group.OffsetCommitValue{Offset: 3, ExpireTimestamp: -1}},
+			{
+				Group: "g", Topic: "t", Partition: 0,
+				Value: &group.OffsetCommitValue{Offset: 1, TopicID: gone, ExpireTimestamp: -1},
+			},
+			{
+				Group: "g", Topic: "t", Partition: 1,
+				Value: &group.OffsetCommitValue{Offset: 2, TopicID: kept, ExpireTimestamp: -1},
+			},
+			{
+				Group: "h", Topic: "deleted", Partition: 0,
+				Value: &group.OffsetCommitValue{Offset: 3, ExpireTimestamp: -1},
+			},
 		} {
 			key, value, err := group.EncodeRecord(&c)
 			if err != nil {
@@ -246,7 +262,9 @@ func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 		if err := p.Append(b.Bytes(), 0, 0, AppendOptions{}); err != nil {
 			t.Fatal(err)
 		}
-		r := New(Options{Config: group.Config{NewUUID: func() string { return "" }}, Logger: slog.New(slog.DiscardHandler)})
+		r := New(Options{
+			Config: group.Config{NewUUID: func() string { return "" }}, Logger: slog.New(slog.DiscardHandler),
+		})
 		defer r.Close()
 		delta := metadata.NewDelta(metadata.EmptyImage())
 		if err := delta.Replay(&metadata.TopicRecord{Name: "t", TopicID: kept}, 0); err != nil {
@@ -257,7 +275,8 @@ func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 		r.Elected(0, 1, p)
 		waitActive(t, r)
 		reply, err := r.OffsetFetch(t.Context(), fetchOf("g"), true)
-		if err != nil || len(reply.Topics) != 1 || len(reply.Topics[0].Partitions) != 1 || reply.Topics[0].Partitions[0].Offset != 2 {
+		if err != nil || len(reply.Topics) != 1 || len(reply.Topics[0].Partitions) != 1 ||
+			reply.Topics[0].Partitions[0].Offset != 2 {
 			t.Errorf("g: %+v, %v; want partition 1 alone", reply, err)
 		}
 		if reply, err := r.OffsetFetch(t.Context(), fetchOf("h"), true); err != nil || len(reply.Topics) != 0 {

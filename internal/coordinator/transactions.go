@@ -91,9 +91,10 @@ func (t *Transactions) InitProducerID(ctx context.Context, req txn.InitRequest) 
 		return (&txn.InitReply{}).Failed(err).(*txn.InitReply), nil
 	}
 	return withProducerID(ctx, t, func() (*txn.InitReply, error, error) {
-		reply, err := call[*txn.InitReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
-			return s.InitProducerID(now, to, req)
-		})
+		reply, err := call[*txn.InitReply](ctx, t.host, req.ID,
+			func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+				return s.InitProducerID(now, to, req)
+			})
 		if err != nil {
 			return nil, nil, err
 		}
@@ -117,9 +118,10 @@ func (t *Transactions) EndTxn(ctx context.Context, req txn.EndRequest) (*txn.End
 		return (&txn.EndReply{}).Failed(txn.ErrInvalidRequest).(*txn.EndReply), nil
 	}
 	return withProducerID(ctx, t, func() (*txn.EndReply, error, error) {
-		reply, err := call[*txn.EndReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
-			return s.EndTxn(now, to, req)
-		})
+		reply, err := call[*txn.EndReply](ctx, t.host, req.ID,
+			func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+				return s.EndTxn(now, to, req)
+			})
 		if err != nil {
 			return nil, nil, err
 		}

@@ -67,9 +67,14 @@ func (l *leaders) taken() []string {
 func imageOf(t *testing.T, leaders ...int32) *metadata.Image {
 	t.Helper()
 	delta := metadata.NewDelta(metadata.EmptyImage())
-	records := []metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureTransaction, FeatureLevel: 2}, &metadata.TopicRecord{Name: "t", TopicID: kafka.UUID{7}}}
+	records := []metadata.Record{
+		&metadata.FeatureLevelRecord{Name: metadata.FeatureTransaction, FeatureLevel: 2},
+		&metadata.TopicRecord{Name: "t", TopicID: kafka.UUID{7}},
+	}
 	for i, leader := range leaders {
-		records = append(records, &metadata.PartitionRecord{PartitionID: int32(i), TopicID: kafka.UUID{7}, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: leader})
+		records = append(records, &metadata.PartitionRecord{
+			PartitionID: int32(i), TopicID: kafka.UUID{7}, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: leader,
+		})
 	}
 	for i, rec := range records {
 		if err := delta.Replay(rec, int64(i)); err != nil {
@@ -95,7 +100,9 @@ func newTestTransactions(t *testing.T, p *memoryPartition, l *leaders, epoch int
 
 func mustInit(t *testing.T, tx *Transactions, id string) *txn.InitReply {
 	t.Helper()
-	reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{ID: id, TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1})
+	reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{
+		ID: id, TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1,
+	})
 	if err != nil || reply.Err != nil {
 		t.Fatalf("%+v, %v", reply, err)
 	}
@@ -106,13 +113,19 @@ func both() []kafka.TopicPartition {
 	return []kafka.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}
 }
 
-func mustAddAndEnd(t *testing.T, tx *Transactions, id string, p *txn.InitReply, partitions ...kafka.TopicPartition) *txn.EndReply {
+func mustAddAndEnd(
+	t *testing.T, tx *Transactions, id string, p *txn.InitReply, partitions ...kafka.TopicPartition,
+) *txn.EndReply {
 	t.Helper()
-	added, err := tx.AddPartitions(t.Context(), txn.AddRequest{ID: id, ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch, Version: txn.Version2, Partitions: partitions})
+	added, err := tx.AddPartitions(t.Context(), txn.AddRequest{
+		ID: id, ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch, Version: txn.Version2, Partitions: partitions,
+	})
 	if err != nil || added.Err != nil {
 		t.Fatalf("%+v, %v", added, err)
 	}
-	ended, err := tx.EndTxn(t.Context(), txn.EndRequest{ID: id, ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch, Version: txn.Version2, Commit: true})
+	ended, err := tx.EndTxn(t.Context(), txn.EndRequest{
+		ID: id, ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch, Version: txn.Version2, Commit: true,
+	})
 	if err != nil || ended.Err != nil {
 		t.Fatalf("%+v, %v", ended, err)
 	}
@@ -156,13 +169,15 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 				t.Errorf("%s", try)
 			}
 		}
-		if d, err := tx.Describe(t.Context(), "tx"); err != nil || len(d.Partitions) != 1 || d.Partitions[0].Partition != 1 {
+		if d, err := tx.Describe(t.Context(), "tx"); err != nil || len(d.Partitions) != 1 ||
+			d.Partitions[0].Partition != 1 {
 			t.Errorf("%+v, %v", d, err)
 		}
 		tx.image.Store(imageOf(t, 1, 1)) // the leader moves
 		tx.markers.poke()
 		synctest.Wait()
-		if got := l.taken(); len(got) != 1 || got[0] != "1: (4000,1) epoch 8 t-1" || stateOf(t, tx, "tx") != "CompleteCommit" {
+		if got := l.taken(); len(got) != 1 || got[0] != "1: (4000,1) epoch 8 t-1" ||
+			stateOf(t, tx, "tx") != "CompleteCommit" {
 			t.Errorf("%q, state %s", got, stateOf(t, tx, "tx"))
 		}
 		p := mustInit(t, tx, "gone")
@@ -227,7 +242,9 @@ func TestT027_next_coordinator(t *testing.T) {
 func TestT040_completion_is_tried_again(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
-		l := &leaders{result: func(int32, Marker) []MarkerOutcome { p.fail(errNotEnough); return []MarkerOutcome{MarkerWritten} }}
+		l := &leaders{
+			result: func(int32, Marker) []MarkerOutcome { p.fail(errNotEnough); return []MarkerOutcome{MarkerWritten} },
+		}
 		tx := newTestTransactions(t, p, l, 0)
 		defer tx.Close()
 		mustAddAndEnd(t, tx, "tx", mustInit(t, tx, "tx"), both()[0])
@@ -235,7 +252,9 @@ func TestT040_completion_is_tried_again(t *testing.T) {
 		if got := stateOf(t, tx, "tx"); got != "PrepareCommit" {
 			t.Errorf("without replicas: %s", got)
 		}
-		if reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{ID: "other", TimeoutMs: 1, ProducerID: -1, ProducerEpoch: -1}); err != nil || !errors.Is(reply.Err, shard.ErrCoordinatorNotAvailable) {
+		if reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{
+			ID: "other", TimeoutMs: 1, ProducerID: -1, ProducerEpoch: -1,
+		}); err != nil || !errors.Is(reply.Err, shard.ErrCoordinatorNotAvailable) {
 			t.Errorf("%+v, %v", reply, err)
 		}
 		p.fail(nil)
@@ -274,8 +293,13 @@ func TestMarkersOfThePreviousLoadAreDropped(t *testing.T) {
 		if got := l.taken(); len(got) != 1 {
 			t.Errorf("%q", got)
 		}
-		appendState(t, p, "tx", &txn.Metadata{ProducerID: 4000, PreviousProducerID: 4000, NextProducerID: txn.NoProducerID, ProducerEpoch: 1, TimeoutMs: 60000, State: txn.CompleteCommit})
-		reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{ID: "other", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1})
+		appendState(t, p, "tx", &txn.Metadata{
+			ProducerID: 4000, PreviousProducerID: 4000, NextProducerID: txn.NoProducerID, ProducerEpoch: 1,
+			TimeoutMs: 60000, State: txn.CompleteCommit,
+		})
+		reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{
+			ID: "other", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1,
+		})
 		if err != nil || !errors.Is(reply.Err, shard.ErrNotCoordinator) {
 			t.Errorf("%+v, %v", reply, err)
 		}
@@ -299,7 +323,10 @@ func TestNothingIsDecidedOnceTheEndMoved(t *testing.T) {
 		tx := newTestTransactions(t, p, l, 8)
 		defer tx.Close()
 		producer := mustInit(t, tx, "tx")
-		added, err := tx.AddPartitions(t.Context(), txn.AddRequest{ID: "tx", ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Version: txn.Version2, Partitions: both()})
+		added, err := tx.AddPartitions(t.Context(), txn.AddRequest{
+			ID: "tx", ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Version: txn.Version2,
+			Partitions: both(),
+		})
 		if err != nil || added.Err != nil {
 			t.Fatalf("%+v, %v", added, err)
 		}
@@ -313,11 +340,16 @@ func TestNothingIsDecidedOnceTheEndMoved(t *testing.T) {
 		}
 		if err := one.enqueue(t.Context(), func(r *txnRunner) {
 			r.after = func(r *txnRunner) { decided = append(decided, r.shard.TakeMarkers()...) }
-			r.applyEffects(r.shard.InitProducerID(r.now(), 0, txn.InitRequest{ID: "new", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1}))
+			r.applyEffects(r.shard.InitProducerID(r.now(), 0, txn.InitRequest{
+				ID: "new", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1,
+			}))
 			if err := r.flush(); !errors.Is(err, errEndMoved) {
 				t.Errorf("%v", err)
 			}
-			r.applyEffects(r.shard.EndTxn(r.now(), 0, txn.EndRequest{ID: "tx", ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Commit: true, Version: txn.Version2}))
+			r.applyEffects(r.shard.EndTxn(r.now(), 0, txn.EndRequest{
+				ID: "tx", ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Commit: true,
+				Version: txn.Version2,
+			}))
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -337,10 +369,12 @@ func TestNoTransactionalID(t *testing.T) {
 		tx := newTestTransactions(t, newMemoryPartition(), &leaders{}, 0)
 		defer tx.Close()
 		tx.Resigned(0, 1)
-		if reply, err := tx.AddPartitions(t.Context(), txn.AddRequest{}); err != nil || !errors.Is(reply.Err, txn.ErrInvalidRequest) {
+		if reply, err := tx.AddPartitions(t.Context(), txn.AddRequest{}); err != nil ||
+			!errors.Is(reply.Err, txn.ErrInvalidRequest) {
 			t.Errorf("add: %+v, %v", reply, err)
 		}
-		if reply, err := tx.EndTxn(t.Context(), txn.EndRequest{}); err != nil || !errors.Is(reply.Err, txn.ErrInvalidRequest) || reply.ProducerID != -1 {
+		if reply, err := tx.EndTxn(t.Context(), txn.EndRequest{}); err != nil ||
+			!errors.Is(reply.Err, txn.ErrInvalidRequest) || reply.ProducerID != -1 {
 			t.Errorf("end: %+v, %v", reply, err)
 		}
 	})
@@ -377,7 +411,8 @@ func TestT037_markers_go_through_the_group(t *testing.T) {
 		p.slow = nil
 		waitActive(t, r)
 		verified := func(context.Context, int32, bool) error { return nil }
-		if reply, err := r.TxnOffsetCommit(t.Context(), txnOffsetOf("g", 9), verified); err != nil || commitError(reply) != nil {
+		if reply, err := r.TxnOffsetCommit(t.Context(), txnOffsetOf("g", 9), verified); err != nil ||
+			commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
 		look := func(when string, stable bool, want int64, wantErr error) {
@@ -438,11 +473,13 @@ func TestUnverifiedOffsets(t *testing.T) {
 			t.Errorf("%v, %d batches", err, p.count())
 		}
 		req.Version = 4
-		if _, err := r.TxnOffsetCommit(t.Context(), req, verify); !errors.Is(err, reject) || fmt.Sprint(asked) != "[true false]" {
+		if _, err := r.TxnOffsetCommit(t.Context(), req, verify); !errors.Is(err, reject) ||
+			fmt.Sprint(asked) != "[true false]" {
 			t.Errorf("%v, asked %v", err, asked)
 		}
 		reject = nil
-		if reply, err := r.TxnOffsetCommit(t.Context(), req, verify); err != nil || commitError(reply) != nil || p.guards != 1 {
+		if reply, err := r.TxnOffsetCommit(t.Context(), req, verify); err != nil || commitError(reply) != nil ||
+			p.guards != 1 {
 			t.Errorf("%+v, %v, %d guarded appends", reply, err, p.guards)
 		}
 		if got := errors.Is(writeError(group.ErrNotCoordinator), shard.ErrNotCoordinator); !got {
@@ -454,13 +491,16 @@ func TestUnverifiedOffsets(t *testing.T) {
 // A partition on this broker whose marker is not replicated holds up its own transaction, and no other.
 func TestSlowLocalMarkerHoldsUpNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tx := newTestTransactions(t, newMemoryPartition(), &leaders{silent: func(_ int32, m Marker) bool { return m.Partitions[0].Partition == 0 }}, 0)
+		tx := newTestTransactions(t, newMemoryPartition(), &leaders{
+			silent: func(_ int32, m Marker) bool { return m.Partitions[0].Partition == 0 },
+		}, 0)
 		defer tx.Close()
 		tx.image.Store(imageOf(t, 1, 1))
 		mustAddAndEnd(t, tx, "slow", mustInit(t, tx, "slow"), both()[0])
 		mustAddAndEnd(t, tx, "other", mustInit(t, tx, "other"), both()[1])
 		synctest.Wait()
-		if slow, other := stateOf(t, tx, "slow"), stateOf(t, tx, "other"); slow != "PrepareCommit" || other != "CompleteCommit" {
+		if slow, other := stateOf(t, tx, "slow"), stateOf(t, tx, "other"); slow != "PrepareCommit" ||
+			other != "CompleteCommit" {
 			t.Errorf("the slow one is %s, the other %s", slow, other)
 		}
 	})
@@ -469,7 +509,9 @@ func TestSlowLocalMarkerHoldsUpNoOther(t *testing.T) {
 // Markers for an unreachable broker go to the new leader as soon as one is elected.
 func TestMarkersFollowTheLeaderFromASilentBroker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tx := newTestTransactions(t, newMemoryPartition(), &leaders{silent: func(broker int32, _ Marker) bool { return broker == 2 }}, 0)
+		tx := newTestTransactions(t, newMemoryPartition(), &leaders{
+			silent: func(broker int32, _ Marker) bool { return broker == 2 },
+		}, 0)
 		defer tx.Close()
 		ids := []string{"sent", "queued"}
 		for _, id := range ids {

@@ -30,7 +30,8 @@ func New(entries ...Entry) (Cache, error) {
 			return Cache{}, fmt.Errorf("negative leader epoch entry %d:%d", e.Epoch, e.StartOffset)
 		}
 		if i > 0 && (e.Epoch <= entries[i-1].Epoch || e.StartOffset <= entries[i-1].StartOffset) {
-			return Cache{}, fmt.Errorf("leader epoch entry %d:%d must be greater than the previous entry %d:%d", e.Epoch, e.StartOffset,
+			return Cache{}, fmt.Errorf("leader epoch entry %d:%d must be greater than the previous entry %d:%d",
+				e.Epoch, e.StartOffset,
 				entries[i-1].Epoch, entries[i-1].StartOffset)
 		}
 	}

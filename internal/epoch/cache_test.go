@@ -59,12 +59,15 @@ func TestEpochVectorsAssign(t *testing.T) {
 func TestEpochVectorsTruncation(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 6, 3, 8, 4, 11)
-	for x, want := range map[int64]string{12: c.String(), 11: "{2:6, 3:8}", 9: "{2:6, 3:8}", 8: "{2:6}", 6: "{}", 0: "{}", -1: c.String()} {
+	for x, want := range map[int64]string{
+		12: c.String(), 11: "{2:6, 3:8}", 9: "{2:6, 3:8}", 8: "{2:6}", 6: "{}", 0: "{}", -1: c.String(),
+	} {
 		if got := c.TruncateFromEnd(x).String(); got != want {
 			t.Errorf("fromEnd(%d) = %s, want %s", x, got, want)
 		}
 	}
-	for x, want := range map[int64]string{-1: c.String(), 5: c.String(), 6: c.String(), 7: "{2:7, 3:8, 4:11}", 8: "{3:8, 4:11}",
+	for x, want := range map[int64]string{-1: c.String(), 5: c.String(), 6: c.String(), 7: "{2:7, 3:8, 4:11}",
+		8: "{3:8, 4:11}",
 		9: "{3:9, 4:11}", 11: "{4:11}", 15: "{4:15}"} {
 		if got := c.TruncateFromStart(x).String(); got != want {
 			t.Errorf("fromStart(%d) = %s, want %s", x, got, want)
@@ -82,7 +85,10 @@ func TestEpochVectorsLookup(t *testing.T) {
 	for _, v := range []struct {
 		requested, epoch int32
 		end              int64
-	}{{-1, -1, -1}, {-2, -2, 20}, {0, 0, 20}, {1, 1, 20}, {2, 2, 35}, {3, 3, 50}, {4, 3, 50}, {5, 3, 50}, {6, 6, 80}, {7, 7, 100}, {8, -1, -1}} {
+	}{
+		{-1, -1, -1}, {-2, -2, 20}, {0, 0, 20}, {1, 1, 20}, {2, 2, 35}, {3, 3, 50}, {4, 3, 50}, {5, 3, 50}, {6, 6, 80},
+		{7, 7, 100}, {8, -1, -1},
+	} {
 		if e, o := c.EndOffsetFor(v.requested, 100); e != v.epoch || o != v.end {
 			t.Errorf("endOffsetFor(%d) = (%d,%d), want (%d,%d)", v.requested, e, o, v.epoch, v.end)
 		}
@@ -90,7 +96,9 @@ func TestEpochVectorsLookup(t *testing.T) {
 			t.Errorf("empty: endOffsetFor(%d) = (%d,%d)", v.requested, e, o)
 		}
 	}
-	for o, want := range map[int64]int32{0: -1, 19: -1, 20: 2, 34: 2, 35: 3, 49: 3, 50: 6, 79: 6, 80: 7, 99: 7, 100: 7, 1000: 7} {
+	for o, want := range map[int64]int32{
+		0: -1, 19: -1, 20: 2, 34: 2, 35: 3, 49: 3, 50: 6, 79: 6, 80: 7, 99: 7, 100: 7, 1000: 7,
+	} {
 		got, ok := c.ForOffset(o)
 		if ok != (want >= 0) || ok && got != want {
 			t.Errorf("epochForOffset(%d) = %d, %v; want %d", o, got, ok, want)
@@ -99,7 +107,10 @@ func TestEpochVectorsLookup(t *testing.T) {
 	for _, v := range []struct {
 		from, to int64
 		want     string
-	}{{40, 60, "{3:40, 6:50}"}, {-1, 60, "{2:20, 3:35, 6:50}"}, {50, 80, "{6:50}"}, {0, 20, "{}"}, {81, 200, "{7:81}"}} {
+	}{
+		{40, 60, "{3:40, 6:50}"}, {-1, 60, "{2:20, 3:35, 6:50}"}, {50, 80, "{6:50}"}, {0, 20, "{}"},
+		{81, 200, "{7:81}"},
+	} {
 		if got := c.Range(v.from, v.to).String(); got != v.want {
 			t.Errorf("range(%d,%d) = %s, want %s", v.from, v.to, got, v.want)
 		}

@@ -68,8 +68,9 @@ func Parse(data []byte) (Cache, error) {
 			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("invalid epoch or offset in %.40q", line)}
 		}
 		if n := len(entries); n > 0 && (int32(e) <= entries[n-1].Epoch || o <= entries[n-1].StartOffset) {
-			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("entry %d:%d must be greater than the previous entry %d:%d", e, o,
-				entries[n-1].Epoch, entries[n-1].StartOffset)}
+			return Cache{}, &CorruptError{i + 3,
+				fmt.Sprintf("entry %d:%d must be greater than the previous entry %d:%d", e, o,
+					entries[n-1].Epoch, entries[n-1].StartOffset)}
 		}
 		entries = append(entries, Entry{int32(e), o})
 	}

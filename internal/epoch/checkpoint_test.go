@@ -35,8 +35,10 @@ func TestCheckpointDamage(t *testing.T) {
 	t.Parallel()
 	for in, ok := range map[string]bool{
 		"": true, "0": true, "0\n": true, "0\n0\n": true, "0\n1\n3 5\n": true, "0\n1\n3 5": true, "0\n1\n3\t5\n": true,
-		"1\n0\n": false, "0\n5\n1 1\n": false, "0\n0\n1 1\n": false, "0\n1\n1\n": false, "0\n1\n1 2 3\n": false, "0\nx\n": false,
-		"0\n1\nx 1\n": false, "0\n1\n1 -1\n": false, "0\n2\n2 1\n1 5\n": false, "0\n2\n1 5\n2 5\n": false, "0\n-1\n": false,
+		"1\n0\n": false, "0\n5\n1 1\n": false, "0\n0\n1 1\n": false, "0\n1\n1\n": false, "0\n1\n1 2 3\n": false,
+		"0\nx\n":      false,
+		"0\n1\nx 1\n": false, "0\n1\n1 -1\n": false, "0\n2\n2 1\n1 5\n": false, "0\n2\n1 5\n2 5\n": false,
+		"0\n-1\n":         false,
 		"0\n9999999999\n": false, "x": false,
 	} {
 		_, err := Parse([]byte(in))

@@ -11,9 +11,10 @@ import (
 // BenchmarkOffsetCommit measures a single-partition commit, including replay.
 func BenchmarkOffsetCommit(b *testing.B) {
 	r := newRig(Config{})
-	req := &kmsg.OffsetCommitRequest{Version: 8, Group: "g", Generation: -1, RetentionTimeMillis: -1, Topics: []kmsg.OffsetCommitRequestTopic{{
-		Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 5}},
-	}}}
+	req := &kmsg.OffsetCommitRequest{Version: 8, Group: "g", Generation: -1, RetentionTimeMillis: -1,
+		Topics: []kmsg.OffsetCommitRequestTopic{{
+			Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 5}},
+		}}}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		fx := r.s.OffsetCommit(r.now, 1, req)
@@ -29,7 +30,9 @@ func BenchmarkHeartbeat(b *testing.B) {
 			r := newRig(Config{})
 			v := &GroupMetadataValue{ProtocolType: "consumer", Generation: 1, Protocol: ptr("range"), Leader: ptr("m0")}
 			for i := range members {
-				v.Members = append(v.Members, GroupMetadataMember{MemberID: fmt.Sprintf("m%d", i), SessionTimeoutMs: 45000, RebalanceTimeoutMs: 60000})
+				v.Members = append(v.Members, GroupMetadataMember{
+					MemberID: fmt.Sprintf("m%d", i), SessionTimeoutMs: 45000, RebalanceTimeoutMs: 60000,
+				})
 			}
 			r.log = []rigRecord{{producerID: -1, rec: &GroupMetadataRecord{Group: "g", Value: v}}}
 			r.load()
@@ -49,7 +52,10 @@ func BenchmarkReplay(b *testing.B) {
 	s := NewShard(Config{})
 	recs := make([]Record, 1000)
 	for i := range recs {
-		recs[i] = &OffsetCommitRecord{Group: fmt.Sprintf("g%d", i%50), Topic: "t", Partition: int32(i), Value: &OffsetCommitValue{Offset: 1, ExpireTimestamp: -1}}
+		recs[i] = &OffsetCommitRecord{
+			Group: fmt.Sprintf("g%d", i%50), Topic: "t", Partition: int32(i),
+			Value: &OffsetCommitValue{Offset: 1, ExpireTimestamp: -1},
+		}
 	}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
@@ -77,7 +83,9 @@ func BenchmarkManyGroups(b *testing.B) {
 			r.s.Committed(r.s.EndOffset())
 		}
 	}
-	round(kmsg.ConsumerGroupHeartbeatRequest{RebalanceTimeoutMillis: 60000, SubscribedTopicNames: []string{"T"}, Topics: requestTopics("-")})
+	round(kmsg.ConsumerGroupHeartbeatRequest{
+		RebalanceTimeoutMillis: 60000, SubscribedTopicNames: []string{"T"}, Topics: requestTopics("-"),
+	})
 	for b.Loop() {
 		round(kmsg.ConsumerGroupHeartbeatRequest{MemberEpoch: 2, RebalanceTimeoutMillis: -1})
 	}

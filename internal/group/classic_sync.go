@@ -18,7 +18,8 @@ func (s *Shard) SyncGroup(now time.Time, to ReplyTo, req *kmsg.SyncGroupRequest)
 		return fx
 	}
 	g, m, err := s.checkSync(now, req)
-	if err == nil && g.state == CompletingRebalance && m == g.leader && !s.assignmentFitsMemory(g, req.GroupAssignment) {
+	if err == nil && g.state == CompletingRebalance && m == g.leader &&
+		!s.assignmentFitsMemory(g, req.GroupAssignment) {
 		err = ErrGroupMaxSizeReached
 	}
 	if err != nil {

@@ -169,7 +169,10 @@ type mixed struct {
 // loaded subscriber. Partitions then move, along chains of members if needed, while that reduces a difference of two or
 // more.
 func assignMixed(members []assignee, partitions map[[16]byte]int32) []ownedSet {
-	m := &mixed{members: members, order: byID(members), subscribers: map[[16]byte][]int{}, target: emptySets(len(members)), has: make([]map[[16]byte]int, len(members))}
+	m := &mixed{
+		members: members, order: byID(members), subscribers: map[[16]byte][]int{}, target: emptySets(len(members)),
+		has: make([]map[[16]byte]int, len(members)),
+	}
 	for _, i := range m.order {
 		m.has[i] = map[[16]byte]int{}
 		for _, topic := range members[i].topics {
@@ -185,14 +188,17 @@ func assignMixed(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	for _, i := range m.order {
 		for p := range eachPartition(members[i].previous) {
 			_, ok := left[p]
-			if _, subscribed := slices.BinarySearchFunc(members[i].topics, [16]byte(p.TopicID), func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) }); ok && subscribed {
+			if _, subscribed := slices.BinarySearchFunc(members[i].topics, [16]byte(p.TopicID),
+				func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) }); ok && subscribed {
 				m.give(i, p)
 				delete(left, p)
 			}
 		}
 	}
 	for p := range eachPartition(listOf(left)) {
-		m.give(slices.MinFunc(m.subscribers[p.TopicID], func(a, b int) int { return cmp.Compare(len(m.target[a]), len(m.target[b])) }), p)
+		m.give(slices.MinFunc(m.subscribers[p.TopicID], func(a, b int) int {
+			return cmp.Compare(len(m.target[a]), len(m.target[b]))
+		}), p)
 	}
 	for m.level() {
 	}

@@ -31,7 +31,9 @@ func TestC023_uniform(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		T, U := idOf("T"), idOf("U")
-		partitions := map[[16]byte]int32{T: rapid.Int32Range(1, 20).Draw(t, "T"), U: rapid.Int32Range(1, 20).Draw(t, "U")}
+		partitions := map[[16]byte]int32{
+			T: rapid.Int32Range(1, 20).Draw(t, "T"), U: rapid.Int32Range(1, 20).Draw(t, "U"),
+		}
 		var members []assignee
 		for n := range 20 {
 			if i := rapid.IntRange(0, 2*len(members)).Draw(t, "leaves"); i < len(members) && len(members) > 1 {
@@ -48,7 +50,8 @@ func TestC023_uniform(t *testing.T) {
 						kept++
 					}
 				}
-				if quota := int(total) / len(members); len(set) < quota || len(set) > quota+1 || kept != min(len(had), len(set)) {
+				if quota := int(total) / len(members); len(set) < quota || len(set) > quota+1 ||
+					kept != min(len(had), len(set)) {
 					t.Fatalf("member %d had %s: %v", i, partitionWords(members[i].previous), setWords(sets))
 				}
 				members[i].previous = listOf(set)
@@ -64,7 +67,8 @@ func TestRacksDisturbNothingElse(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		T, U, n := idOf("T"), idOf("U"), rapid.Int32Range(1, 12).Draw(t, "partitions")
 		assignor, names := rapid.SampledFrom(Assignors()).Draw(t, "assignor"), []string{"a", "b", "c", ""}
-		replicas := rapid.SliceOfN(rapid.SliceOfN(rapid.SampledFrom(names[:3]), 0, 2), int(n), int(n)).Draw(t, "replicas")
+		replicas := rapid.SliceOfN(rapid.SliceOfN(rapid.SampledFrom(names[:3]), 0, 2), int(n), int(n)).Draw(t,
+			"replicas")
 		var members []assignee
 		for i, rack := range rapid.SliceOfN(rapid.SampledFrom(names), 1, 6).Draw(t, "members") {
 			members = append(members, assignee{id: fmt.Sprint(i), rack: rack, topics: [][16]byte{T, U}})
@@ -72,7 +76,9 @@ func TestRacksDisturbNothingElse(t *testing.T) {
 		plain := func() []ownedSet { return assignors[assignor](members, map[[16]byte]int32{T: n, U: n}) }
 		aligned := func() []ownedSet {
 			sets := plain()
-			alignRacks(members, sets, assignor == assignorRange, func(p kafka.TopicIDPartition) []string { return replicas[p.Partition] })
+			alignRacks(members, sets, assignor == assignorRange, func(p kafka.TopicIDPartition) []string {
+				return replicas[p.Partition]
+			})
 			return sets
 		}
 		near := func(i int, set ownedSet) (n int) {
@@ -107,7 +113,9 @@ func TestMembersGetPartitionsOfTheirRack(t *testing.T) {
 		records = append(records, &metadata.RegisterBrokerRecord{BrokerID: int32(id), Rack: &rack})
 	}
 	for p := range int32(6) {
-		records = append(records, &metadata.PartitionRecord{PartitionID: p, TopicID: idOf("T"), Replicas: []int32{p % 3}, ISR: []int32{p % 3}, Leader: p % 3})
+		records = append(records, &metadata.PartitionRecord{
+			PartitionID: p, TopicID: idOf("T"), Replicas: []int32{p % 3}, ISR: []int32{p % 3}, Leader: p % 3,
+		})
 	}
 	delta := metadata.NewDelta(metadata.EmptyImage())
 	for _, rec := range records {

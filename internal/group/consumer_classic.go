@@ -151,10 +151,13 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *heartbeatUpdate) erro
 			classic.Protocols = append(classic.Protocols, ClassicProtocol{p.name, p.metadata})
 		}
 		members = append(members, &ConsumerMemberRecord{Group: g.id, Member: m.id, Value: &ConsumerMemberValue{
-			InstanceID: m.instanceID, RackID: sub.rack, ClientID: m.clientID, ClientHost: m.clientHost, Topics: sortedNames(sub.topics),
+			InstanceID: m.instanceID, RackID: sub.rack, ClientID: m.clientID, ClientHost: m.clientHost,
+			Topics:             sortedNames(sub.topics),
 			RebalanceTimeoutMs: int32(m.rebalanceTimeout.Milliseconds()), Classic: classic,
 		}})
-		targets = append(targets, &ConsumerTargetMemberRecord{Group: g.id, Member: m.id, Value: &ConsumerTargetMemberValue{Partitions: listOf(has)}})
+		targets = append(targets, &ConsumerTargetMemberRecord{
+			Group: g.id, Member: m.id, Value: &ConsumerTargetMemberValue{Partitions: listOf(has)},
+		})
 		currents = append(currents, &ConsumerCurrentRecord{Group: g.id, Member: m.id, Value: &ConsumerCurrentValue{
 			Epoch: g.generation, PreviousEpoch: g.generation, State: memberStable, Assigned: has.list(),
 		}})
@@ -185,7 +188,9 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *heartbeatUpdate) erro
 
 // downgrade converts a consumer group to a classic group if only classic members remain without gone, and reports
 // whether it did. turned lists members that are switching to the classic protocol. The new group rebalances at once.
-func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned map[string]*ClassicMember, fx *Effects) bool {
+func (s *Shard) downgrade(
+	now time.Time, g *consumerGroup, gone []string, turned map[string]*ClassicMember, fx *Effects,
+) bool {
 	left := len(g.members.Newest()) - len(gone)
 	if left == 0 || s.config.NoDowngrade || left > s.config.MaxSize || g.classic+len(turned) < left {
 		return false
@@ -206,7 +211,8 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned
 		speaks := cmp.Or(turned[id], v.Classic)
 		m := &member{
 			id: id, instanceID: v.InstanceID, clientID: v.ClientID, clientHost: v.ClientHost,
-			sessionTimeout: millis(speaks.SessionTimeoutMs), rebalanceTimeout: millis(v.RebalanceTimeoutMs), synced: true,
+			sessionTimeout: millis(speaks.SessionTimeoutMs), rebalanceTimeout: millis(v.RebalanceTimeoutMs),
+			synced: true,
 		}
 		version := int16(0)
 		for i, p := range speaks.Protocols {
@@ -316,7 +322,8 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	for _, p := range j.protocols {
 		b.classic.Protocols = append(b.classic.Protocols, ClassicProtocol{p.name, p.metadata})
 	}
-	if b.replaced != "" && known.Classic == nil && s.downgrade(now, g, nil, map[string]*ClassicMember{owner: b.classic}, fx) {
+	if b.replaced != "" && known.Classic == nil &&
+		s.downgrade(now, g, nil, map[string]*ClassicMember{owner: b.classic}, fx) {
 		s.joinUnknown(now, s.soft.groups[g.id], j, fx)
 		return nil, nil
 	}
@@ -325,11 +332,13 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 		rebalance = req.SessionTimeoutMillis
 	}
 	b.req = &kmsg.ConsumerGroupHeartbeatRequest{
-		Group: req.Group, MemberID: b.id, InstanceID: req.InstanceID, RackID: sub.rack, RebalanceTimeoutMillis: rebalance,
-		SubscribedTopicNames: append([]string{}, sub.topics...), Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+		Group: req.Group, MemberID: b.id, InstanceID: req.InstanceID, RackID: sub.rack,
+		RebalanceTimeoutMillis: rebalance,
+		SubscribedTopicNames:   append([]string{}, sub.topics...), Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
 	for _, t := range listOf(s.byIDs(sub.owned)) {
-		b.req.Topics = append(b.req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: t.TopicID, Partitions: t.Partitions})
+		b.req.Topics = append(b.req.Topics,
+			kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: t.TopicID, Partitions: t.Partitions})
 	}
 	if err := b.update(); err != nil {
 		return nil, err
@@ -342,14 +351,20 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	s.soft.timers.stop(&timers.join)
 	s.startFence(now, &timers.sync, g.id, b.id, millis(rebalance), missedRebalance)
 	protocolType, protocol := consumerProtocolType, j.protocols[0].name
-	return &JoinReply{Generation: step.Epoch, ProtocolType: &protocolType, Protocol: &protocol, MemberID: b.id, Members: []JoinedMember{}}, nil
+	return &JoinReply{
+		Generation: step.Epoch, ProtocolType: &protocolType, Protocol: &protocol, MemberID: b.id,
+		Members: []JoinedMember{},
+	}, nil
 }
 
 // shares reports whether one of protocols is supported by all classic members except but.
 func (g *consumerGroup) shares(protocols []protocol, but string) bool {
 	return slices.ContainsFunc(protocols, func(p protocol) bool {
 		for id, m := range g.members.Newest() {
-			if id != but && m.Classic != nil && !slices.ContainsFunc(m.Classic.Protocols, func(own ClassicProtocol) bool { return own.Name == p.name }) {
+			if id != but && m.Classic != nil &&
+				!slices.ContainsFunc(m.Classic.Protocols, func(own ClassicProtocol) bool {
+					return own.Name == p.name
+				}) {
 				return false
 			}
 		}
@@ -381,7 +396,8 @@ func (s *Shard) syncConsumer(now time.Time, g *consumerGroup, req *kmsg.SyncGrou
 	named := func(p ClassicProtocol) bool { return req.Protocol == nil || p.Name == *req.Protocol }
 	target, _ := g.targetEpoch()
 	switch {
-	case req.ProtocolType != nil && *req.ProtocolType != consumerProtocolType, !slices.ContainsFunc(m.Classic.Protocols, named):
+	case req.ProtocolType != nil && *req.ProtocolType != consumerProtocolType,
+		!slices.ContainsFunc(m.Classic.Protocols, named):
 		return nil, ErrInconsistentGroupProtocol
 	case target > current.Epoch && current.State != memberUnrevoked:
 		return nil, ErrRebalanceInProgress
@@ -390,7 +406,9 @@ func (s *Shard) syncConsumer(now time.Time, g *consumerGroup, req *kmsg.SyncGrou
 	s.restartConsumerSession(now, g.id, req.MemberID, millis(m.Classic.SessionTimeoutMs))
 	sub, _ := readSubscription(m.Classic.Protocols[0].Metadata)
 	protocolType, protocol := consumerProtocolType, m.Classic.Protocols[0].Name
-	return &SyncReply{ProtocolType: &protocolType, Protocol: &protocol, Assignment: s.appendAssignment(sub.version, current.Assigned)}, nil
+	return &SyncReply{
+		ProtocolType: &protocolType, Protocol: &protocol, Assignment: s.appendAssignment(sub.version, current.Assigned),
+	}, nil
 }
 
 // heartbeatConsumer handles a classic Heartbeat in a consumer group. A member whose assignment must change gets
@@ -425,7 +443,9 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 }
 
 // leaveConsumers handles a LeaveGroup in a consumer group. It bumps the group epoch once for all members.
-func (s *Shard) leaveConsumers(now time.Time, g *consumerGroup, members []kmsg.LeaveGroupRequestMember, fx *Effects) []LeftMember {
+func (s *Shard) leaveConsumers(
+	now time.Time, g *consumerGroup, members []kmsg.LeaveGroupRequestMember, fx *Effects,
+) []LeftMember {
 	left := make([]LeftMember, len(members))
 	var gone []string
 	for i, requested := range members {

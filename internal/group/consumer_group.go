@@ -38,10 +38,12 @@ const firstConsumerEpoch = 1
 
 func newConsumerGroup(id string, h *shard.Account) *consumerGroup {
 	g := &consumerGroup{
-		id:     id,
-		epoch:  shard.NewTable(shard.Watch[struct{}, *ConsumerGroupValue]{}),
-		target: shard.NewTable(shard.Watch[struct{}, *ConsumerTargetValue]{}), oldHash: shard.NewTable(shard.Watch[struct{}, struct{}]{}),
-		owners: map[kafka.TopicIDPartition]string{}, instances: map[string]string{}, byTopic: map[string]int{}, byRegex: map[string]int{}, assignors: map[string]int{},
+		id:      id,
+		epoch:   shard.NewTable(shard.Watch[struct{}, *ConsumerGroupValue]{}),
+		target:  shard.NewTable(shard.Watch[struct{}, *ConsumerTargetValue]{}),
+		oldHash: shard.NewTable(shard.Watch[struct{}, struct{}]{}),
+		owners:  map[kafka.TopicIDPartition]string{}, instances: map[string]string{}, byTopic: map[string]int{},
+		byRegex: map[string]int{}, assignors: map[string]int{},
 	}
 	g.members = shard.NewTable(shard.Watch[string, *ConsumerMemberValue]{
 		Changed: func(id string, was, is shard.Value[*ConsumerMemberValue]) {
@@ -137,7 +139,8 @@ func eachPartition(list []TopicPartitions) func(func(kafka.TopicIDPartition) boo
 
 // vacant reports whether the group has no records in its newest or committed state.
 func (g *consumerGroup) vacant() bool {
-	return g.epoch.Vacant() && g.target.Vacant() && g.members.Vacant() && g.targets.Vacant() && g.currents.Vacant() && g.regexes.Vacant() && g.oldHash.Vacant()
+	return g.epoch.Vacant() && g.target.Vacant() && g.members.Vacant() && g.targets.Vacant() && g.currents.Vacant() &&
+		g.regexes.Vacant() && g.oldHash.Vacant()
 }
 
 // exists reports whether the group is visible to requests. g may be nil.
@@ -265,7 +268,9 @@ func (r *replicated) replayConsumer(offset int64, rec Record) {
 	}
 }
 
-func setOrRemove[K comparable, V any](r *replicated, offset int64, g *consumerGroup, t *shard.Table[K, V], key K, value V, set bool) {
+func setOrRemove[K comparable, V any](
+	r *replicated, offset int64, g *consumerGroup, t *shard.Table[K, V], key K, value V, set bool,
+) {
 	if set {
 		t.Set(key, value)
 	} else {
@@ -280,7 +285,8 @@ func setOrRemove[K comparable, V any](r *replicated, offset int64, g *consumerGr
 }
 
 func consumerMemberBytes(id string, v *ConsumerMemberValue) int64 {
-	n := int64(memberSize + 2*len(id) + len(v.ClientID) + len(v.ClientHost) + len(deref(v.Regex)) + len(deref(v.InstanceID)) + len(deref(v.RackID)) + len(deref(v.Assignor)))
+	n := int64(memberSize + 2*len(id) + len(v.ClientID) + len(v.ClientHost) + len(deref(v.Regex)) +
+		len(deref(v.InstanceID)) + len(deref(v.RackID)) + len(deref(v.Assignor)))
 	for _, topic := range v.Topics {
 		n += int64(len(topic) + 16)
 	}

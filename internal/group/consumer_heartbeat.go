@@ -73,13 +73,16 @@ func (c Config) ValidateConsumerHeartbeat(req *kmsg.ConsumerGroupHeartbeatReques
 		return bad(fmt.Sprintf("MemberEpoch is less than %d.", staticLeaveEpoch))
 	}
 	if req.ServerAssignor != nil && !slices.Contains(c.ConsumerAssignors, *req.ServerAssignor) {
-		return fmt.Errorf("%w: %q; supported assignors are %v", ErrUnsupportedAssignor, *req.ServerAssignor, c.ConsumerAssignors)
+		return fmt.Errorf("%w: %q; supported assignors are %v", ErrUnsupportedAssignor, *req.ServerAssignor,
+			c.ConsumerAssignors)
 	}
 	return nil
 }
 
 // ConsumerGroupHeartbeat handles a member's join, heartbeat or leave (KIP-848).
-func (s *Shard) ConsumerGroupHeartbeat(now time.Time, to ReplyTo, client RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest) Effects {
+func (s *Shard) ConsumerGroupHeartbeat(
+	now time.Time, to ReplyTo, client RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest,
+) Effects {
 	var fx Effects
 	reply, err := s.consumerHeartbeat(now, client, req, &fx)
 	if err != nil {
@@ -89,7 +92,9 @@ func (s *Shard) ConsumerGroupHeartbeat(now time.Time, to ReplyTo, client Request
 	return fx
 }
 
-func (s *Shard) consumerHeartbeat(now time.Time, client RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest, fx *Effects) (*ConsumerHeartbeatReply, error) {
+func (s *Shard) consumerHeartbeat(
+	now time.Time, client RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest, fx *Effects,
+) (*ConsumerHeartbeatReply, error) {
 	if err := s.config.ValidateConsumerHeartbeat(req); err != nil {
 		return nil, err
 	}
@@ -123,7 +128,9 @@ func (s *Shard) consumerHeartbeat(now time.Time, client RequestContext, req *kms
 
 // consumerLeaves removes a member. A static member that leaves temporarily keeps its partitions until its session
 // expires.
-func (s *Shard) consumerLeaves(now time.Time, req *kmsg.ConsumerGroupHeartbeatRequest, fx *Effects) (*ConsumerHeartbeatReply, error) {
+func (s *Shard) consumerLeaves(
+	now time.Time, req *kmsg.ConsumerGroupHeartbeatRequest, fx *Effects,
+) (*ConsumerHeartbeatReply, error) {
 	g := s.replicated.consumers[req.Group]
 	if !g.exists() {
 		return nil, ErrGroupIDNotFound
@@ -137,7 +144,9 @@ func (s *Shard) consumerLeaves(now time.Time, req *kmsg.ConsumerGroupHeartbeatRe
 		for p := range eachPartition(current.Assigned) {
 			kept[p] = 0
 		}
-		s.writeCurrent(now, g, req.MemberID, &ConsumerCurrentValue{Epoch: staticLeaveEpoch, PreviousEpoch: current.Epoch, State: memberStable, Assigned: kept.list()}, 0, fx)
+		s.writeCurrent(now, g, req.MemberID, &ConsumerCurrentValue{
+			Epoch: staticLeaveEpoch, PreviousEpoch: current.Epoch, State: memberStable, Assigned: kept.list(),
+		}, 0, fx)
 	} else {
 		s.removeConsumers(now, g, []string{req.MemberID}, leaveRequested(nil), fx)
 	}
@@ -341,7 +350,8 @@ func (b *heartbeatUpdate) update() error {
 			}
 		}
 	}
-	if b.known != nil && deref(was.Assignor) != deref(m.Assignor) && b.preferred(b.g.assignors) != b.preferred(b.assignors()) {
+	if b.known != nil && deref(was.Assignor) != deref(m.Assignor) &&
+		b.preferred(b.g.assignors) != b.preferred(b.assignors()) {
 		b.raise = true
 	}
 
@@ -361,8 +371,10 @@ func (b *heartbeatUpdate) update() error {
 }
 
 func sameMember(a, b *ConsumerMemberValue) bool {
-	return equalStrings(a.InstanceID, b.InstanceID) && equalStrings(a.RackID, b.RackID) && a.ClientID == b.ClientID && a.ClientHost == b.ClientHost &&
-		slices.Equal(a.Topics, b.Topics) && equalStrings(a.Regex, b.Regex) && a.RebalanceTimeoutMs == b.RebalanceTimeoutMs &&
+	return equalStrings(a.InstanceID, b.InstanceID) && equalStrings(a.RackID, b.RackID) && a.ClientID == b.ClientID &&
+		a.ClientHost == b.ClientHost &&
+		slices.Equal(a.Topics, b.Topics) && equalStrings(a.Regex, b.Regex) &&
+		a.RebalanceTimeoutMs == b.RebalanceTimeoutMs &&
 		equalStrings(a.Assignor, b.Assignor) && sameClassic(a.Classic, b.Classic)
 }
 
@@ -370,9 +382,10 @@ func sameClassic(a, b *ClassicMember) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.SessionTimeoutMs == b.SessionTimeoutMs && slices.EqualFunc(a.Protocols, b.Protocols, func(a, b ClassicProtocol) bool {
-		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
-	})
+	return a.SessionTimeoutMs == b.SessionTimeoutMs &&
+		slices.EqualFunc(a.Protocols, b.Protocols, func(a, b ClassicProtocol) bool {
+			return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
+		})
 }
 
 // replaceStatic transfers a static member's assignment to its new member id.
@@ -412,7 +425,9 @@ func (b *heartbeatUpdate) raiseEpoch() {
 	if b.raise {
 		b.epoch++
 		b.noteRaised()
-		b.fx.Append(&ConsumerGroupRecord{Group: b.g.id, Value: &ConsumerGroupValue{Epoch: b.epoch, MetadataHash: b.hash}})
+		b.fx.Append(&ConsumerGroupRecord{
+			Group: b.g.id, Value: &ConsumerGroupValue{Epoch: b.epoch, MetadataHash: b.hash},
+		})
 		if len(b.g.oldHash.Newest()) > 0 {
 			b.fx.Append(&ConsumerPartitionsRecord{Group: b.g.id})
 		}
@@ -501,7 +516,8 @@ func (c *Config) preferred(counts map[string]int) string {
 func (s *Shard) targetDue(now time.Time, g *consumerGroup, epoch int32) bool {
 	target, at := g.targetEpoch()
 	since := now.UnixMilli() - at // negative if the previous coordinator's clock was ahead
-	return epoch > target && (at == 0 || since < 0 || since >= s.consumerSettings(g.id).AssignmentInterval.Milliseconds())
+	return epoch > target && (at == 0 || since < 0 ||
+		since >= s.consumerSettings(g.id).AssignmentInterval.Milliseconds())
 }
 
 // assign computes a new target assignment if one is due.
@@ -529,7 +545,8 @@ func (b *heartbeatUpdate) assign() {
 	target := b.s.newTarget(b.g, members, b.preferred(b.assignors()), had)
 	for _, id := range sortedKeys(target) {
 		v := &ConsumerTargetMemberValue{Partitions: target[id]}
-		if _, there := b.g.targets.Get(id); there && samePartitions(had(id), v.Partitions) || !there && len(v.Partitions) == 0 && id != b.id {
+		if _, there := b.g.targets.Get(id); there && samePartitions(had(id), v.Partitions) ||
+			!there && len(v.Partitions) == 0 && id != b.id {
 			continue
 		}
 		b.fx.Append(&ConsumerTargetMemberRecord{Group: b.g.id, Member: id, Value: v})
@@ -538,7 +555,9 @@ func (b *heartbeatUpdate) assign() {
 	// reconciliation never assigns an owned partition. A group conversion must stay atomic.
 	b.fx.Splittable = b.converts == nil
 	b.target, b.targetEpoch = target[b.id], b.epoch
-	b.fx.Append(&ConsumerTargetRecord{Group: b.g.id, Value: &ConsumerTargetValue{Epoch: b.epoch, Timestamp: b.now.UnixMilli()}})
+	b.fx.Append(&ConsumerTargetRecord{
+		Group: b.g.id, Value: &ConsumerTargetValue{Epoch: b.epoch, Timestamp: b.now.UnixMilli()},
+	})
 }
 
 // reconcile moves the member one step towards its target and builds the reply.
@@ -583,8 +602,11 @@ func (b *heartbeatUpdate) reconcile() *ConsumerHeartbeatReply {
 	b.s.restartConsumerSession(b.now, g.id, b.id, session)
 	b.s.refreshRegexes(b)
 
-	full := req.RebalanceTimeoutMillis != -1 && (req.SubscribedTopicNames != nil || req.SubscribedTopicRegex != nil) && req.Topics != nil
-	reply := &ConsumerHeartbeatReply{MemberID: b.id, Epoch: next.Epoch, Interval: b.s.nextHeartbeat(b.now, g, settings.HeartbeatInterval)}
+	full := req.RebalanceTimeoutMillis != -1 && (req.SubscribedTopicNames != nil || req.SubscribedTopicRegex != nil) &&
+		req.Topics != nil
+	reply := &ConsumerHeartbeatReply{
+		MemberID: b.id, Epoch: next.Epoch, Interval: b.s.nextHeartbeat(b.now, g, settings.HeartbeatInterval),
+	}
 	if req.MemberEpoch == 0 || full || !samePartitions(next.Assigned, current.Assigned) {
 		reply.Assignment, reply.HasAssignment = next.Assigned, true
 	}
@@ -614,7 +636,9 @@ func (s *Shard) subscriptionOf(g *consumerGroup, m *ConsumerMemberValue) func(to
 
 // writeCurrent writes a member's assignment and starts its revocation timer if needed. rebalanceTimeout is 0 for
 // classic members, which use the join timer.
-func (s *Shard) writeCurrent(now time.Time, g *consumerGroup, id string, v *ConsumerCurrentValue, rebalanceTimeout time.Duration, fx *Effects) {
+func (s *Shard) writeCurrent(
+	now time.Time, g *consumerGroup, id string, v *ConsumerCurrentValue, rebalanceTimeout time.Duration, fx *Effects,
+) {
 	fx.Append(&ConsumerCurrentRecord{Group: g.id, Member: id, Value: v})
 	if v.State == memberUnrevoked && rebalanceTimeout > 0 {
 		s.startRebalanceTimer(now, g.id, id, v.Epoch, rebalanceTimeout)

@@ -11,7 +11,9 @@ import (
 )
 
 // Kafka's defaults of a consumer group's settings.
-var defaultConsumerSettings = ConsumerSettings{SessionTimeout: 45 * time.Second, HeartbeatInterval: 5 * time.Second, AssignmentInterval: time.Second}
+var defaultConsumerSettings = ConsumerSettings{
+	SessionTimeout: 45 * time.Second, HeartbeatInterval: 5 * time.Second, AssignmentInterval: time.Second,
+}
 
 func (s *Shard) consumerSettings(group string) ConsumerSettings {
 	if s.config.ConsumerSettings == nil {
@@ -79,7 +81,8 @@ func (s *Shard) nextHeartbeat(now time.Time, g *consumerGroup, interval time.Dur
 	if now.Sub(e.lookedAt) >= interval/4 { // cached, because it scans all members
 		var first time.Time
 		for id, timers := range soft.timers {
-			if _, member := g.members.Get(id); member && timers.session.running() && (first.IsZero() || timers.session.at.Before(first)) {
+			if _, member := g.members.Get(id); member && timers.session.running() &&
+				(first.IsZero() || timers.session.at.Before(first)) {
 				first = timers.session.at
 			}
 		}
@@ -118,7 +121,9 @@ func (s *Shard) startRebalanceTimer(now time.Time, group, member string, epoch i
 }
 
 // startFence sets t to remove the member after the timeout.
-func (s *Shard) startFence(now time.Time, t *timer, group, member string, after time.Duration, why func(time.Duration) departure) {
+func (s *Shard) startFence(
+	now time.Time, t *timer, group, member string, after time.Duration, why func(time.Duration) departure,
+) {
 	t.fire = func(s *Shard, now time.Time, fx *Effects) { s.fenceConsumer(now, group, member, why(after), fx) }
 	s.soft.timers.set(t, now.Add(after))
 }
@@ -327,7 +332,9 @@ func (s *Shard) racksOf(replicas []int32) []string {
 }
 
 // newTarget computes the target assignment, by member id.
-func (s *Shard) newTarget(g *consumerGroup, members map[string]*ConsumerMemberValue, assignor string, had func(id string) []TopicPartitions) map[string][]TopicPartitions {
+func (s *Shard) newTarget(
+	g *consumerGroup, members map[string]*ConsumerMemberValue, assignor string, had func(id string) []TopicPartitions,
+) map[string][]TopicPartitions {
 	partitions := map[[16]byte]int32{}
 	resolve := func(name string) ([16]byte, bool) {
 		topic, ok := s.image.Topic(name)

@@ -42,7 +42,8 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 			id = topic.ID
 		}
 		for _, p := range t.Partitions {
-			if since, ok := has[kafka.TopicIDPartition{TopicID: id, Partition: p.Partition}]; !ok || since > c.generation {
+			if since, ok := has[kafka.TopicIDPartition{TopicID: id, Partition: p.Partition}]; !ok ||
+				since > c.generation {
 				return stale
 			}
 		}

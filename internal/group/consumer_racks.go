@@ -12,7 +12,9 @@ import (
 // do not change: the priorities are balance, racks, stickiness, as in KIP-881.
 //
 // With copartitioned, topics with identical assignments stay identical, as joins under the range assignor require.
-func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racksOf func(kafka.TopicIDPartition) []string) {
+func alignRacks(
+	members []assignee, target []ownedSet, copartitioned bool, racksOf func(kafka.TopicIDPartition) []string,
+) {
 	if !slices.ContainsFunc(members, func(m assignee) bool { return m.rack != "" }) {
 		return
 	}

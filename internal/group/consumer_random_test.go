@@ -102,7 +102,9 @@ func TestC035_random_members(t *testing.T) {
 		if seed%3 == 0 {
 			interval = 1000
 		}
-		r := newRig(Config{ConsumerSettings: consumerConfig(step{args: map[string]string{"interval": fmt.Sprint(interval)}})})
+		r := newRig(Config{
+			ConsumerSettings: consumerConfig(step{args: map[string]string{"interval": fmt.Sprint(interval)}}),
+		})
 		topics := []string{"T:8", "U:5", "V:3"}
 		r.setTopics(topics)
 		var members []*randomMember
@@ -182,7 +184,8 @@ func TestC035_random_members(t *testing.T) {
 		}
 		d := r.s.DescribeConsumerGroup("g")
 		if d.State != Stable || d.Epoch != d.TargetEpoch {
-			t.Fatalf("seed %d: the group is %s in epoch %d, target %d\n%s", seed, d.State, d.Epoch, d.TargetEpoch, r.s.dump())
+			t.Fatalf("seed %d: the group is %s in epoch %d, target %d\n%s", seed, d.State, d.Epoch, d.TargetEpoch,
+				r.s.dump())
 		}
 		owned, least, most := 0, 100, 0
 		for _, m := range d.Members {
@@ -196,7 +199,8 @@ func TestC035_random_members(t *testing.T) {
 			owned, least, most = owned+n, min(least, n), max(most, n)
 		}
 		if owned != 16 || alike && most-least > 1 {
-			t.Fatalf("seed %d: %d of 16 partitions are assigned, %d to %d each\n%s", seed, owned, least, most, strings.TrimSpace(r.out.String()))
+			t.Fatalf("seed %d: %d of 16 partitions are assigned, %d to %d each\n%s", seed, owned, least, most,
+				strings.TrimSpace(r.out.String()))
 		}
 	}
 }

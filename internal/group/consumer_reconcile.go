@@ -78,7 +78,9 @@ func (r *reconciliation) drop() *ConsumerCurrentValue {
 	for p, epoch := range ownershipOf(c.Revoking, c.Epoch) {
 		revoke[p] = epoch
 	}
-	return r.changedTo(&ConsumerCurrentValue{Epoch: c.Epoch, State: memberUnrevoked, Assigned: keep.list(), Revoking: revoke.list()})
+	return r.changedTo(&ConsumerCurrentValue{
+		Epoch: c.Epoch, State: memberUnrevoked, Assigned: keep.list(), Revoking: revoke.list(),
+	})
 }
 
 func (r *reconciliation) compute() *ConsumerCurrentValue {
@@ -98,7 +100,9 @@ func (r *reconciliation) compute() *ConsumerCurrentValue {
 		}
 	}
 	if len(revoke) > 0 && r.meets(revoke) && !mutantRevokesAtOnce {
-		return r.changedTo(&ConsumerCurrentValue{Epoch: c.Epoch, State: memberUnrevoked, Assigned: keep.list(), Revoking: revoke.list()})
+		return r.changedTo(&ConsumerCurrentValue{
+			Epoch: c.Epoch, State: memberUnrevoked, Assigned: keep.list(), Revoking: revoke.list(),
+		})
 	}
 	state := memberStable
 	for p := range goal {
@@ -118,7 +122,8 @@ func (r *reconciliation) compute() *ConsumerCurrentValue {
 func (r *reconciliation) changedTo(next *ConsumerCurrentValue) *ConsumerCurrentValue {
 	c := r.current
 	next.PreviousEpoch = c.Epoch
-	if next.Epoch == c.Epoch && next.State == c.State && samePartitions(next.Assigned, c.Assigned) && samePartitions(next.Revoking, c.Revoking) {
+	if next.Epoch == c.Epoch && next.State == c.State && samePartitions(next.Assigned, c.Assigned) &&
+		samePartitions(next.Revoking, c.Revoking) {
 		return c
 	}
 	return next

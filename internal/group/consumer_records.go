@@ -171,7 +171,9 @@ func (c *ConsumerMemberRecord) appendKey(w *recordWriter) {
 
 func (c *ConsumerMemberRecord) appendValue(w *recordWriter) (tombstone bool) {
 	if v := c.Value; v != nil { // the encoding allows longer strings, but Kafka could not read the record
-		texts := append([]string{deref(v.InstanceID), deref(v.RackID), v.ClientID, deref(v.Regex), deref(v.Assignor)}, v.Topics...)
+		texts := append([]string{
+			deref(v.InstanceID), deref(v.RackID), v.ClientID, deref(v.Regex), deref(v.Assignor),
+		}, v.Topics...)
 		if v.Classic != nil {
 			for _, p := range v.Classic.Protocols {
 				texts = append(texts, p.Name)

@@ -178,7 +178,10 @@ func (s *Shard) RegexesResolved(now time.Time, result *RegexResult) Effects {
 			before = old.Topics
 		}
 		changed = changed || !slices.Equal(before, topics)
-		fx.Append(&ConsumerRegexRecord{Group: g.id, Regex: regex, Value: &ConsumerRegexValue{Topics: topics, Version: result.image.Offset(), Timestamp: now.UnixMilli()}})
+		fx.Append(&ConsumerRegexRecord{
+			Group: g.id, Regex: regex,
+			Value: &ConsumerRegexValue{Topics: topics, Version: result.image.Offset(), Timestamp: now.UnixMilli()},
+		})
 	}
 	epoch, oldHash := g.groupEpoch()
 	hash := s.topicsHash(g.topics(nil, result.topics))

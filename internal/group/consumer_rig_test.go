@@ -38,7 +38,9 @@ func (r *rig) setTopics(words []string) {
 		id := kafka.UUID(idOf(name))
 		replay(&metadata.TopicRecord{Name: name, TopicID: id})
 		for p := range n {
-			replay(&metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1})
+			replay(&metadata.PartitionRecord{
+				PartitionID: p, TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1,
+			})
 		}
 	}
 	r.image = d.Apply(r.images, 1)
@@ -60,8 +62,10 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		r.setTopics(st.words)
 	case "hb":
 		req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-		req.Version, req.Group, req.MemberID, req.MemberEpoch = int16(st.int("v", 1)), group, st.str("id", name), int32(st.int("epoch", 0))
-		req.InstanceID, req.RackID, req.ServerAssignor, req.SubscribedTopicRegex = st.pointer("instance"), st.pointer("rack"), st.pointer("assignor"), st.pointer("regex")
+		req.Version, req.Group, req.MemberID, req.MemberEpoch =
+			int16(st.int("v", 1)), group, st.str("id", name), int32(st.int("epoch", 0))
+		req.InstanceID, req.RackID, req.ServerAssignor, req.SubscribedTopicRegex =
+			st.pointer("instance"), st.pointer("rack"), st.pointer("assignor"), st.pointer("regex")
 		if req.MemberID == "none" {
 			req.MemberID = ""
 		}
@@ -82,12 +86,14 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		if owned, ok := st.args["owned"]; ok {
 			req.Topics = requestTopics(owned)
 		}
-		r.apply(r.s.ConsumerGroupHeartbeat(r.now, r.handle(name), RequestContext{ClientID: name, ClientHost: "/10.0.0.1"}, req))
+		r.apply(r.s.ConsumerGroupHeartbeat(r.now, r.handle(name),
+			RequestContext{ClientID: name, ClientHost: "/10.0.0.1"}, req))
 	case "join-topics":
 		sub := kmsg.ConsumerMemberMetadata{Version: 1, Topics: strings.Split(st.str("topics", ""), ",")}
 		if owned, ok := st.args["owned"]; ok {
 			for _, t := range requestTopics(owned) {
-				sub.OwnedPartitions = append(sub.OwnedPartitions, kmsg.ConsumerMemberMetadataOwnedPartition{Topic: topicName(t.TopicID), Partitions: t.Partitions})
+				sub.OwnedPartitions = append(sub.OwnedPartitions,
+					kmsg.ConsumerMemberMetadataOwnedPartition{Topic: topicName(t.TopicID), Partitions: t.Partitions})
 			}
 		}
 		req := joinRequest(group, st.str("id", ""), st.str("instance", ""), 45000, 300000, "range:x")
@@ -96,14 +102,20 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		r.apply(r.s.JoinGroup(r.now, r.handle(name), RequestContext{ClientID: name, ClientHost: "/10.0.0.1"}, req))
 	case "sync-as":
 		protocolType, protocol := "consumer", "range"
-		req := &kmsg.SyncGroupRequest{Version: 5, Group: group, MemberID: st.str("id", ""), Generation: int32(st.int("gen", 0)), ProtocolType: &protocolType, Protocol: &protocol}
+		req := &kmsg.SyncGroupRequest{
+			Version: 5, Group: group, MemberID: st.str("id", ""), Generation: int32(st.int("gen", 0)),
+			ProtocolType: &protocolType, Protocol: &protocol,
+		}
 		for _, word := range st.words[1:] {
 			member, text, _ := strings.Cut(word, "=")
 			a := kmsg.ConsumerMemberAssignment{}
 			for _, t := range requestTopics(text) {
-				a.Topics = append(a.Topics, kmsg.ConsumerMemberAssignmentTopic{Topic: topicName(t.TopicID), Partitions: t.Partitions})
+				a.Topics = append(a.Topics, kmsg.ConsumerMemberAssignmentTopic{
+					Topic: topicName(t.TopicID), Partitions: t.Partitions,
+				})
 			}
-			req.GroupAssignment = append(req.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: member, MemberAssignment: a.AppendTo(nil)})
+			req.GroupAssignment = append(req.GroupAssignment,
+				kmsg.SyncGroupRequestGroupAssignment{MemberID: member, MemberAssignment: a.AppendTo(nil)})
 		}
 		r.apply(r.s.SyncGroup(r.now, r.handle(name), req))
 	case "resolve":
@@ -114,13 +126,15 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		}
 	case "describe-consumer":
 		d := r.s.DescribeConsumerGroup(group)
-		r.printf("%s %s err=%s epoch=%d target=%d assignor=%s", d.Group, d.State, errWord(d.Err), d.Epoch, d.TargetEpoch, d.Assignor)
+		r.printf("%s %s err=%s epoch=%d target=%d assignor=%s", d.Group, d.State, errWord(d.Err), d.Epoch,
+			d.TargetEpoch, d.Assignor)
 		for _, m := range d.Members {
 			kind := ""
 			if m.SpeaksClassic {
 				kind = " classic"
 			}
-			r.printf("  %s instance=%s epoch=%d names=%v regex=%q has=%s target=%s%s", m.ID, optional(m.InstanceID), m.Epoch, m.Topics, m.Regex, describedWords(m.Assigned), describedWords(m.Target), kind)
+			r.printf("  %s instance=%s epoch=%d names=%v regex=%q has=%s target=%s%s", m.ID, optional(m.InstanceID),
+				m.Epoch, m.Topics, m.Regex, describedWords(m.Assigned), describedWords(m.Target), kind)
 		}
 	case "fetch-as":
 		req := FetchRequest{Group: group, From: &Fetcher{MemberID: st.pointer("id"), Epoch: int32(st.int("epoch", -1))}}
@@ -239,8 +253,11 @@ func describeConsumerRecord(rec Record) string {
 			return fmt.Sprintf("8 %s tombstone", rec.Member)
 		}
 		v := rec.Value
-		state := map[int8]string{memberStable: "stable", memberUnrevoked: "unrevoked", memberUnreleased: "unreleased"}[v.State]
-		words := fmt.Sprintf("8 %s epoch=%d previous=%d %s %s", rec.Member, v.Epoch, v.PreviousEpoch, state, partitionWords(v.Assigned))
+		state := map[int8]string{
+			memberStable: "stable", memberUnrevoked: "unrevoked", memberUnreleased: "unreleased",
+		}[v.State]
+		words := fmt.Sprintf("8 %s epoch=%d previous=%d %s %s", rec.Member, v.Epoch, v.PreviousEpoch, state,
+			partitionWords(v.Assigned))
 		if len(v.Revoking) > 0 {
 			words += " revoking " + partitionWords(v.Revoking)
 		}
@@ -281,16 +298,19 @@ func (r *rig) checkConsumers() {
 		for _, member := range sortedKeys(g.currents.Newest()) {
 			v := g.currentOf(member)
 			if v.Epoch > target {
-				panic(fmt.Sprintf("%s: %s is in epoch %d, above the target's %d\n%s", id, member, v.Epoch, target, r.out.String()))
+				panic(fmt.Sprintf("%s: %s is in epoch %d, above the target's %d\n%s", id, member, v.Epoch, target,
+					r.out.String()))
 			}
 			for _, list := range [][]TopicPartitions{v.Assigned, v.Revoking} {
 				for p := range eachPartition(list) {
 					if other, taken := owners[p]; taken {
-						panic(fmt.Sprintf("%s: %s-%d belongs to %s and to %s\n%s", id, topicName(p.TopicID), p.Partition, other, member, r.out.String()))
+						panic(fmt.Sprintf("%s: %s-%d belongs to %s and to %s\n%s", id, topicName(p.TopicID),
+							p.Partition, other, member, r.out.String()))
 					}
 					owners[p] = member
 					if g.owners[p] != member {
-						panic(fmt.Sprintf("%s: the owner of %s-%d is %s, and counts as %s", id, topicName(p.TopicID), p.Partition, member, g.owners[p]))
+						panic(fmt.Sprintf("%s: the owner of %s-%d is %s, and counts as %s", id, topicName(p.TopicID),
+							p.Partition, member, g.owners[p]))
 					}
 				}
 			}
@@ -316,17 +336,22 @@ func TestC022_range(t *testing.T) {
 	t.Parallel()
 	T, U := idOf("T"), idOf("U")
 	partitions := map[[16]byte]int32{T: 4, U: 3}
-	members := []assignee{{id: "b", topics: [][16]byte{T, U}}, {id: "c", topics: [][16]byte{T, U}}, {id: "a", topics: [][16]byte{T, U}}}
-	if got, want := setWords(assignRange(members, partitions)), []string{"T:2;U:1", "T:3;U:2", "T:0,1;U:0"}; !slices.Equal(got, want) {
+	members := []assignee{
+		{id: "b", topics: [][16]byte{T, U}}, {id: "c", topics: [][16]byte{T, U}}, {id: "a", topics: [][16]byte{T, U}},
+	}
+	if got, want := setWords(assignRange(members, partitions)),
+		[]string{"T:2;U:1", "T:3;U:2", "T:0,1;U:0"}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
 	one := "i1"
 	members[1].instanceID = &one
-	if got, want := setWords(assignRange(members, partitions)), []string{"T:3;U:2", "T:0,1;U:0", "T:2;U:1"}; !slices.Equal(got, want) {
+	if got, want := setWords(assignRange(members, partitions)),
+		[]string{"T:3;U:2", "T:0,1;U:0", "T:2;U:1"}; !slices.Equal(got, want) {
 		t.Errorf("with a static member: %v, want %v", got, want)
 	}
 	members[0].topics = [][16]byte{U}
-	if got, want := setWords(assignRange(members, partitions)), []string{"U:2", "T:0,1;U:0", "T:2,3;U:1"}; !slices.Equal(got, want) {
+	if got, want := setWords(assignRange(members, partitions)),
+		[]string{"U:2", "T:0,1;U:0", "T:2,3;U:1"}; !slices.Equal(got, want) {
 		t.Errorf("with subscriptions that differ: %v, want %v", got, want)
 	}
 }

@@ -163,7 +163,8 @@ func (s *Shard) Stats() Stats {
 	}
 	for id, t := range s.replicated.offsets {
 		st.Offsets += len(t.Newest())
-		if _, known := s.replicated.groups.Newest()[id]; !known && s.soft.groups[id] == nil && !s.replicated.consumers[id].exists() {
+		if _, known := s.replicated.groups.Newest()[id]; !known && s.soft.groups[id] == nil &&
+			!s.replicated.consumers[id].exists() {
 			st.Groups[Empty]++
 		}
 	}

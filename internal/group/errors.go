@@ -8,14 +8,16 @@ import (
 
 // Errors in replies, named after Kafka's error codes. Compare them with errors.Is; package server maps them to codes.
 var (
-	ErrCoordinatorNotAvailable   = shard.ErrCoordinatorNotAvailable
-	ErrFencedMemberEpoch         = errors.New("fenced member epoch: the member must rejoin")
-	ErrInvalidRequest            = errors.New("invalid request")
-	ErrInvalidRegularExpression  = errors.New("invalid regular expression")
-	ErrStaleMemberEpoch          = errors.New("stale member epoch")
-	ErrUnreleasedInstanceID      = errors.New("unreleased instance id: the group.instance.id is in use by another process")
-	ErrUnsupportedAssignor       = errors.New("unsupported assignor")
-	ErrUnsupportedVersion        = errors.New("unsupported version: members of the consumer protocol commit with version 9 and up")
+	ErrCoordinatorNotAvailable  = shard.ErrCoordinatorNotAvailable
+	ErrFencedMemberEpoch        = errors.New("fenced member epoch: the member must rejoin")
+	ErrInvalidRequest           = errors.New("invalid request")
+	ErrInvalidRegularExpression = errors.New("invalid regular expression")
+	ErrStaleMemberEpoch         = errors.New("stale member epoch")
+	ErrUnreleasedInstanceID     = errors.New(
+		"unreleased instance id: the group.instance.id is in use by another process")
+	ErrUnsupportedAssignor = errors.New("unsupported assignor")
+	ErrUnsupportedVersion  = errors.New(
+		"unsupported version: members of the consumer protocol commit with version 9 and up")
 	ErrFencedInstanceID          = errors.New("fenced instance id: the group.instance.id belongs to another member id")
 	ErrGroupIDNotFound           = errors.New("group id not found")
 	ErrGroupMaxSizeReached       = errors.New("group max size reached")

@@ -92,8 +92,9 @@ func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
 	fx.Notes = append(fx.Notes, ledger.Entry{
 		Group: g.id, Reason: g.rebalance.reason, Cause: g.rebalance.cause, Actor: g.rebalance.actor,
 		Info: ledger.RebalanceInfo{
-			Generation: g.generation, Members: new(len(g.members)), TookMs: new(now.Sub(g.rebalance.began).Milliseconds()),
-			Eager: deref(g.protocol) != "cooperative-sticky", // KIP-429
+			Generation: g.generation, Members: new(len(g.members)),
+			TookMs: new(now.Sub(g.rebalance.began).Milliseconds()),
+			Eager:  deref(g.protocol) != "cooperative-sticky", // KIP-429
 		},
 	})
 	g.rebalance = rebalanceTrigger{}
@@ -132,13 +133,15 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 	old, had := s.replicated.offset(c.group, tp)
 	emit := func(reason ledger.Reason, info ledger.Payload) {
 		fx.Notes = append(fx.Notes, ledger.Entry{
-			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c), Info: info,
+			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c),
+			Info: info,
 		})
 	}
 	if had && v.Offset < old.Offset {
 		emit(ledger.LowerCommit, ledger.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
 	}
-	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 || reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
+	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 ||
+		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
 		emit(ledger.CommitWithoutEpoch, ledger.EpochlessCommitInfo{Offset: v.Offset})
 	}
 }

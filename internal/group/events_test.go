@@ -38,20 +38,27 @@ func TestNotes(t *testing.T) {
 		return s.Tick(now)
 	}
 	commit := func(offset int64, epoch int32) Effects {
-		return s.OffsetCommit(now, 1, &kmsg.OffsetCommitRequest{Group: "simple", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
-			{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset, LeaderEpoch: epoch}}},
-		}})
+		return s.OffsetCommit(now, 1, &kmsg.OffsetCommitRequest{Group: "simple", Generation: -1,
+			Topics: []kmsg.OffsetCommitRequestTopic{
+				{
+					Topic:      "t",
+					Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset, LeaderEpoch: epoch}},
+				},
+			}})
 	}
 
-	tells(s.JoinGroup(now, 1, client, &kmsg.JoinGroupRequest{Group: "classic", SessionTimeoutMillis: 10_000, ProtocolType: "consumer",
-		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range"}}}), "client app at 10.0.0.1")
+	tells(s.JoinGroup(now, 1, client, &kmsg.JoinGroupRequest{Group: "classic", SessionTimeoutMillis: 10_000,
+		ProtocolType: "consumer",
+		Protocols:    []kmsg.JoinGroupRequestProtocol{{Name: "range"}}}), "client app at 10.0.0.1")
 	tells(after(3 * time.Second))
 	write := tells(s.SyncGroup(now, 2, &kmsg.SyncGroupRequest{Group: "classic", Generation: 1, MemberID: "app-1"}))
 	tells(s.Finish(now, write, nil), `a member joined" actor="client app at 10.0.0.1" cost="up to 3s without consuming`)
 	tells(after(10*time.Second), "session timeout of 10s", "group is empty")
 
-	tells(s.ConsumerGroupHeartbeat(now, 3, client, &kmsg.ConsumerGroupHeartbeatRequest{Group: "next", MemberID: "m", RebalanceTimeoutMillis: 1000,
-		SubscribedTopicNames: []string{"t"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}), "member=m", "a member joined")
+	tells(s.ConsumerGroupHeartbeat(now, 3, client, &kmsg.ConsumerGroupHeartbeatRequest{Group: "next", MemberID: "m",
+		RebalanceTimeoutMillis: 1000,
+		SubscribedTopicNames:   []string{"t"},
+		Topics:                 []kmsg.ConsumerGroupHeartbeatRequestTopic{}}), "member=m", "a member joined")
 	tells(after(45*time.Second), "up to 45s without consuming", "a member left")
 
 	tells(commit(10, 0))

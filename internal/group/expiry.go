@@ -70,11 +70,13 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 	allGone := true
 	for _, tp := range s.partitionsOf(id) {
 		entry, stored := s.replicated.offset(id, tp)
-		if s.replicated.isOpen(id, tp) || !stored || !policy.expired(now, tp.Topic, entry.OffsetCommitValue, s.config.OffsetsRetention) {
+		if s.replicated.isOpen(id, tp) || !stored ||
+			!policy.expired(now, tp.Topic, entry.OffsetCommitValue, s.config.OffsetsRetention) {
 			allGone = false
 			continue
 		}
-		cause := fmt.Sprintf("it expired: no member subscribed to the topic for offsets.retention.minutes (%v)", s.config.OffsetsRetention)
+		cause := fmt.Sprintf("it expired: no member subscribed to the topic for offsets.retention.minutes (%v)",
+			s.config.OffsetsRetention)
 		if entry.ExpireTimestamp >= 0 {
 			cause = "it expired after the retention time that its commit had asked for"
 		}

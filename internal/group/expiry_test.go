@@ -29,7 +29,9 @@ func subscribedRig(config Config) *rig {
 	req.Protocols[0].Metadata = subscriptionBytes("subscribed")
 	r.apply(r.s.JoinGroup(r.now, r.handle("A"), RequestContext{ClientID: "A", ClientHost: "/10.0.0.1"}, req))
 	r.advance(r.now)
-	r.apply(r.s.SyncGroup(r.now, r.handle("A"), &kmsg.SyncGroupRequest{Version: 4, Group: "g", MemberID: "A-u1", Generation: 1}))
+	r.apply(r.s.SyncGroup(r.now, r.handle("A"), &kmsg.SyncGroupRequest{
+		Version: 4, Group: "g", MemberID: "A-u1", Generation: 1,
+	}))
 	return r
 }
 
@@ -91,7 +93,8 @@ func TestG053_offset_delete_of_a_subscribed_topic(t *testing.T) {
 			t.Errorf("missing %q in\n%s", want, out)
 		}
 	}
-	if strings.Contains(out, "u-2 tombstone") || strings.Contains(out, "fetch ok subscribed-0:1 epoch=-1 metadata=\"\" u-") {
+	if strings.Contains(out, "u-2 tombstone") ||
+		strings.Contains(out, "fetch ok subscribed-0:1 epoch=-1 metadata=\"\" u-") {
 		t.Errorf("got\n%s", out)
 	}
 }

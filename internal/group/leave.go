@@ -63,7 +63,9 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx
 		if m == nil {
 			return ErrUnknownMemberID
 		}
-		s.removeMember(g, m, departure{reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, reason)}, fx)
+		s.removeMember(g, m, departure{
+			reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, reason),
+		}, fx)
 		return nil
 	}
 	if p := g.pending[id]; p != nil {

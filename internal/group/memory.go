@@ -75,7 +75,8 @@ func groupValueBytes(id string, v *GroupMetadataValue) int64 {
 	n := int64(groupSize/2 + len(id))
 	for i := range v.Members {
 		m := &v.Members[i]
-		n += int64(memberSize/2 + len(m.MemberID) + len(m.ClientID) + len(m.ClientHost) + len(m.Subscription) + len(m.Assignment))
+		n += int64(memberSize/2 + len(m.MemberID) + len(m.ClientID) + len(m.ClientHost) + len(m.Subscription) +
+			len(m.Assignment))
 	}
 	return n
 }

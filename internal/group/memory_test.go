@@ -37,7 +37,8 @@ func (r *rig) checkHeld() {
 		}
 	}
 	for _, g := range r.s.replicated.consumers {
-		want += g.bytes() + tableBytes(g.members, consumerMemberBytes) + tableBytes(g.targets, targetBytes) + tableBytes(g.currents, currentBytes) + tableBytes(g.regexes, regexBytes)
+		want += g.bytes() + tableBytes(g.members, consumerMemberBytes) + tableBytes(g.targets, targetBytes) +
+			tableBytes(g.currents, currentBytes) + tableBytes(g.regexes, regexBytes)
 	}
 	if have := r.config.Memory.Bytes(); have != want {
 		panic(fmt.Sprintf("%d bytes are counted, want %d", have, want))
@@ -70,8 +71,11 @@ func TestMemoryOfGroupsIsBounded(t *testing.T) {
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
 		metadata := string(bytes.Repeat([]byte{'m'}, 1000))
 		p.Partition, p.Metadata = partition, &metadata
-		r.apply(r.s.OffsetCommit(r.now, r.handle(name), &kmsg.OffsetCommitRequest{Version: 7, Group: group, Generation: -1,
-			Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}}))
+		r.apply(r.s.OffsetCommit(r.now, r.handle(name), &kmsg.OffsetCommitRequest{Version: 7, Group: group,
+			Generation: -1,
+			Topics: []kmsg.OffsetCommitRequestTopic{
+				{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}},
+			}}))
 		return answers[name].(*CommitReply).Topics[0].Partitions[0].Err
 	}
 	if err := join("A", "g", 5000); err != nil {
@@ -124,8 +128,11 @@ func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
 			r.apply(r.s.JoinGroup(r.now, r.handle("A"), RequestContext{}, req))
 			r.advance(r.now)
 			id := r.s.soft.groups[req.Group].leader.id
-			return r.s.SyncGroup(r.now, r.handle("A"), &kmsg.SyncGroupRequest{Group: req.Group, MemberID: id, Generation: 1,
-				GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: id, MemberAssignment: make([]byte, bound)}}})
+			return r.s.SyncGroup(r.now, r.handle("A"), &kmsg.SyncGroupRequest{Group: req.Group, MemberID: id,
+				Generation: 1,
+				GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{
+					{MemberID: id, MemberAssignment: make([]byte, bound)},
+				}})
 		},
 		"pending offsets": func(r *rig, i int) Effects {
 			r.apply(r.s.OffsetCommit(r.now, r.handle("A"), &kmsg.OffsetCommitRequest{Group: "g", Generation: -1,

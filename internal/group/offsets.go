@@ -29,7 +29,9 @@ type committer struct {
 // filled in topic names and ids.
 func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, req *kmsg.OffsetCommitRequest) Effects {
 	var fx Effects
-	c := committer{req.Group, req.Generation, req.MemberID, req.InstanceID, false, req.Version, req.Topics, ErrIllegalGeneration}
+	c := committer{
+		req.Group, req.Generation, req.MemberID, req.InstanceID, false, req.Version, req.Topics, ErrIllegalGeneration,
+	}
 	if req.Version >= 9 {
 		c.unknownGroup = ErrGroupIDNotFound
 	}
@@ -45,7 +47,9 @@ func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, req *kmsg.OffsetCommitRe
 // are one transactional batch of the producer; they become visible with its commit marker.
 func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, req *kmsg.TxnOffsetCommitRequest) Effects {
 	fx := Effects{ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, HasProducer: true}
-	c := committer{req.Group, req.Generation, req.MemberID, req.InstanceID, true, req.Version, nil, ErrIllegalGeneration}
+	c := committer{
+		req.Group, req.Generation, req.MemberID, req.InstanceID, true, req.Version, nil, ErrIllegalGeneration,
+	}
 	if req.Version >= 6 {
 		c.unknownGroup = ErrGroupIDNotFound
 	}
@@ -68,7 +72,9 @@ func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, req *kmsg.TxnOffsetCo
 }
 
 // store validates a commit and writes an offset for each accepted partition.
-func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic) *CommitReply {
+func (s *Shard) store(
+	now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic,
+) *CommitReply {
 	groupErr := s.checkCommitter(now, c)
 	// Each existing group has a share of the memory's reserve; groups that a commit would create have one in common.
 	client := ""
@@ -96,7 +102,8 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 			if err == nil {
 				more := offsetBytes(c.group, t.Topic, value)
 				// A pending offset is held in addition to the stored one.
-				if old, ok := s.replicated.offset(c.group, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}); ok && !c.transactional {
+				if old, ok := s.replicated.offset(c.group,
+					kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}); ok && !c.transactional {
 					more -= offsetBytes(c.group, t.Topic, old.OffsetCommitValue)
 				}
 				if adds += max(more, 0); more > 0 && !s.held.Admits(client, adds) {
@@ -197,7 +204,8 @@ func (s *Shard) FetchCommitted(req FetchRequest) *FetchReply {
 	if err := s.checkFetcher(req); err != nil {
 		return &FetchReply{Group: req.Group, Err: err}
 	}
-	return s.fetch(req, (*offsetTable).CommittedKeys, s.replicated.committedOffset, func(kafka.TopicPartition) bool { return false })
+	return s.fetch(req, (*offsetTable).CommittedKeys, s.replicated.committedOffset,
+		func(kafka.TopicPartition) bool { return false })
 }
 
 // FetchStable replies with the newest offsets once they are replicated, and with ErrUnstableOffsetCommit for partitions
@@ -220,7 +228,8 @@ func (s *Shard) FetchStable(to ReplyTo, req FetchRequest) Effects {
 }
 
 func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.TopicPartition)),
-	offset func(string, kafka.TopicPartition) (offsetEntry, bool), unstable func(kafka.TopicPartition) bool) *FetchReply {
+	offset func(string, kafka.TopicPartition) (offsetEntry, bool),
+	unstable func(kafka.TopicPartition) bool) *FetchReply {
 	topics := req.Topics
 	if req.All {
 		var all []kafka.TopicPartition

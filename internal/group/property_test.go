@@ -16,7 +16,9 @@ func drawRecord(t *rapid.T) rigRecord {
 		return rigRecord{producerID: -1, rec: &GroupMetadataRecord{Group: group}}
 	case kind == 1:
 		generation := rapid.Int32Range(0, 9).Draw(t, "generation")
-		return rigRecord{producerID: -1, rec: &GroupMetadataRecord{Group: group, Value: &GroupMetadataValue{Generation: generation}}}
+		return rigRecord{
+			producerID: -1, rec: &GroupMetadataRecord{Group: group, Value: &GroupMetadataValue{Generation: generation}},
+		}
 	case kind == 2 || kind == 3:
 		return rigRecord{producerID: max(producerID, 1), end: true, commit: kind == 2}
 	default:
@@ -82,9 +84,11 @@ func TestCommittedStateIsReplayOfTheCommittedPrefix(t *testing.T) {
 			s.s.Committed(int64(hw))
 			prefix := shardOf(log[:hw], hw)
 			for _, group := range []string{"g", "h"} {
-				got, want := s.s.FetchCommitted(FetchRequest{Group: group, All: true}), prefix.FetchCommitted(FetchRequest{Group: group, All: true})
+				got, want := s.s.FetchCommitted(FetchRequest{Group: group, All: true}),
+					prefix.FetchCommitted(FetchRequest{Group: group, All: true})
 				if describeResponse(got) != describeResponse(want) {
-					t.Fatalf("%d records, high watermark %d: %s, want %s", i+1, hw, describeResponse(got), describeResponse(want))
+					t.Fatalf("%d records, high watermark %d: %s, want %s", i+1, hw, describeResponse(got),
+						describeResponse(want))
 				}
 			}
 		}
@@ -95,7 +99,8 @@ func TestCommittedStateIsReplayOfTheCommittedPrefix(t *testing.T) {
 func (s *Shard) check(generations map[string]int32) error {
 	for id, g := range s.soft.groups {
 		fail := func(format string, args ...any) error {
-			return fmt.Errorf("group %s, %s, generation %d: %s", id, g.state, g.generation, fmt.Sprintf(format, args...))
+			return fmt.Errorf("group %s, %s, generation %d: %s", id, g.state, g.generation,
+				fmt.Sprintf(format, args...))
 		}
 		if g.generation < generations[id] {
 			return fail("the generation fell from %d", generations[id])
@@ -168,7 +173,10 @@ func TestRandomRequestsKeepTheInvariants(t *testing.T) {
 			return fmt.Sprintf("%s-u%d", prefix, max(1, r.uuids-rapid.IntRange(0, 4).Draw(t, "age")))
 		})
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
-			args := map[string]string{"id": id.Draw(t, "id"), "gen": fmt.Sprint(int(generations["g"]) - rapid.SampledFrom([]int{0, 0, 0, 1}).Draw(t, "lag"))}
+			args := map[string]string{
+				"id":  id.Draw(t, "id"),
+				"gen": fmt.Sprint(int(generations["g"]) - rapid.SampledFrom([]int{0, 0, 0, 1}).Draw(t, "lag")),
+			}
 			st := step{args: args, words: []string{"A"}}
 			switch rapid.IntRange(0, 14).Draw(t, "verb") {
 			case 0, 1:
@@ -177,7 +185,8 @@ func TestRandomRequestsKeepTheInvariants(t *testing.T) {
 				args["id"] = ""
 			case 2, 3, 4:
 				st.verb = "join"
-				args["protocols"] = rapid.SampledFrom([]string{"range:a", "range:b", "range:a,sticky:b"}).Draw(t, "protocols")
+				args["protocols"] = rapid.SampledFrom([]string{"range:a", "range:b", "range:a,sticky:b"}).Draw(t,
+					"protocols")
 			case 5:
 				st.verb = "join"
 				args["id"] = rapid.SampledFrom([]string{"", args["id"]}).Draw(t, "static id")

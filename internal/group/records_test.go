@@ -28,10 +28,12 @@ const exampleTime = 1700000000000
 // exampleGroup returns the example group with the fields that value version v supports.
 func exampleGroup(v int16, instanceID *string) *GroupMetadataValue {
 	g := &GroupMetadataValue{
-		ProtocolType: "consumer", Generation: 3, Protocol: ptr("range"), Leader: ptr("m1"), CurrentStateTimestamp: exampleTime,
+		ProtocolType: "consumer", Generation: 3, Protocol: ptr("range"), Leader: ptr("m1"),
+		CurrentStateTimestamp: exampleTime,
 		Members: []GroupMetadataMember{{
 			MemberID: "m1", InstanceID: instanceID, ClientID: "c", ClientHost: "/10.0.0.1",
-			RebalanceTimeoutMs: 300000, SessionTimeoutMs: 45000, Subscription: []byte{0xaa}, Assignment: []byte{0xbb, 0xcc},
+			RebalanceTimeoutMs: 300000, SessionTimeoutMs: 45000, Subscription: []byte{0xaa},
+			Assignment: []byte{0xbb, 0xcc},
 		}},
 	}
 	if v < 2 {
@@ -54,14 +56,39 @@ func TestG059_records_of_groups_are_kafkas_bytes(t *testing.T) {
 		value   *GroupMetadataValue
 		hex     string
 	}{
-		{"v0", 0, exampleGroup(0, nil), "0000" + head + "00000001 00026d31 000163 00092f31302e302e302e31 0000afc8 00000001aa 00000002bbcc"},
-		{"v1", 1, exampleGroup(1, nil), "0001" + head + "00000001 00026d31 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc"},
-		{"v2", 2, exampleGroup(2, nil), "0002" + head + "0000018bcfe56800 00000001 00026d31 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc"},
-		{"v3", 3, exampleGroup(3, nil), "0003" + head + "0000018bcfe56800 00000001 00026d31 ffff 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc"},
-		{"v3 static", 3, exampleGroup(3, ptr("i1")), "0003" + head + "0000018bcfe56800 00000001 00026d31 00026931 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc"},
-		{"v4", 4, exampleGroup(4, nil), "0004 09636f6e73756d6572 00000003 0672616e6765 036d31 0000018bcfe56800 02 036d31 00 0263 0a2f31302e302e302e31 000493e0 0000afc8 02aa 03bbcc 00 00"},
-		{"v3 empty", 3, &GroupMetadataValue{ProtocolType: "consumer", Generation: 4, CurrentStateTimestamp: exampleTime}, "0003 0008636f6e73756d6572 00000004 ffff ffff 0000018bcfe56800 00000000"},
-		{"v3 new", 3, &GroupMetadataValue{CurrentStateTimestamp: exampleTime}, "0003 0000 00000000 ffff ffff 0000018bcfe56800 00000000"},
+		{
+			"v0", 0, exampleGroup(0, nil),
+			"0000" + head + "00000001 00026d31 000163 00092f31302e302e302e31 0000afc8 00000001aa 00000002bbcc",
+		},
+		{
+			"v1", 1, exampleGroup(1, nil),
+			"0001" + head + "00000001 00026d31 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc",
+		},
+		{
+			"v2", 2, exampleGroup(2, nil),
+			"0002" + head + "0000018bcfe56800 00000001 00026d31 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc",
+		},
+		{
+			"v3", 3, exampleGroup(3, nil),
+			"0003" + head + "0000018bcfe56800 00000001 00026d31 ffff 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc",
+		},
+		{
+			"v3 static", 3, exampleGroup(3, ptr("i1")),
+			"0003" + head + "0000018bcfe56800 00000001 00026d31 00026931 000163 00092f31302e302e302e31 000493e0 0000afc8 00000001aa 00000002bbcc",
+		},
+		{
+			"v4", 4, exampleGroup(4,
+				nil), "0004 09636f6e73756d6572 00000003 0672616e6765 036d31 0000018bcfe56800 02 036d31 00 0263 0a2f31302e302e302e31 000493e0 0000afc8 02aa 03bbcc 00 00",
+		},
+		{
+			"v3 empty", 3, &GroupMetadataValue{
+				ProtocolType: "consumer", Generation: 4, CurrentStateTimestamp: exampleTime,
+			}, "0003 0008636f6e73756d6572 00000004 ffff ffff 0000018bcfe56800 00000000",
+		},
+		{
+			"v3 new", 3, &GroupMetadataValue{CurrentStateTimestamp: exampleTime},
+			"0003 0000 00000000 ffff ffff 0000018bcfe56800 00000000",
+		},
 	} {
 		want := unhex(t, c.hex)
 		rec, err := DecodeRecord(unhex(t, "0002 0002 6731"), want)
@@ -92,7 +119,10 @@ func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
 	// represent them.
 	t.Parallel()
 	value := func(epoch int32, metadata string, expires int64, id [16]byte) *OffsetCommitValue {
-		return &OffsetCommitValue{Offset: 1000, LeaderEpoch: epoch, Metadata: metadata, CommitTimestamp: exampleTime, ExpireTimestamp: expires, TopicID: id}
+		return &OffsetCommitValue{
+			Offset: 1000, LeaderEpoch: epoch, Metadata: metadata, CommitTimestamp: exampleTime,
+			ExpireTimestamp: expires, TopicID: id,
+		}
 	}
 	key := unhex(t, "0001 0002 6731 0006 6f7264657273 00000003")
 	for _, c := range []struct {
@@ -103,12 +133,21 @@ func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
 		hex     string
 	}{
 		{"v0", value(-1, "m", -1, [16]byte{}), 0, false, "0000 00000000000003e8 0001 6d 0000018bcfe56800"},
-		{"v1", value(-1, "m", exampleTime+86400000, [16]byte{}), 1, true, "0001 00000000000003e8 0001 6d 0000018bcfe56800 0000018bd50bc400"},
+		{
+			"v1", value(-1, "m", exampleTime+86400000, [16]byte{}), 1, true,
+			"0001 00000000000003e8 0001 6d 0000018bcfe56800 0000018bd50bc400",
+		},
 		{"v2", value(-1, "m", -1, [16]byte{}), 2, false, "0002 00000000000003e8 0001 6d 0000018bcfe56800"},
 		{"v3", value(5, "m", -1, [16]byte{}), 3, true, "0003 00000000000003e8 00000005 0001 6d 0000018bcfe56800"},
 		{"v3 no epoch", value(-1, "", -1, [16]byte{}), 3, true, "0003 00000000000003e8 ffffffff 0000 0000018bcfe56800"},
-		{"v4 no id", value(5, "m", -1, [16]byte{}), 4, false, "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 00"},
-		{"v4", value(5, "m", -1, topicID), 4, true, "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 10 0102030405060708090a0b0c0d0e0f10"},
+		{
+			"v4 no id", value(5, "m", -1, [16]byte{}), 4, false,
+			"0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 00",
+		},
+		{
+			"v4", value(5, "m", -1, topicID), 4, true,
+			"0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 10 0102030405060708090a0b0c0d0e0f10",
+		},
 	} {
 		want := unhex(t, c.hex)
 		for _, k := range [][]byte{key, append([]byte{0, 0}, key[2:]...)} {
@@ -144,7 +183,8 @@ func TestG059_tombstones_and_unknown_types(t *testing.T) {
 		t.Errorf("a tombstone is written as %x, %v", value, err)
 	}
 	var unknown *UnknownRecordTypeError
-	if _, err := DecodeRecord(unhex(t, "000b 0002 6731"), []byte{0, 0}); !errors.As(err, &unknown) || unknown.Type != 11 {
+	if _, err := DecodeRecord(unhex(t, "000b 0002 6731"), []byte{0, 0}); !errors.As(err, &unknown) ||
+		unknown.Type != 11 {
 		t.Errorf("a share group's record: %v", err)
 	}
 	for _, c := range []struct{ name, key, value string }{
@@ -156,14 +196,18 @@ func TestG059_tombstones_and_unknown_types(t *testing.T) {
 		{"value ends early", "0001 0002 6731 0006 6f7264657273 00000003", "0003 00000000000003e8"},
 		{"more members than bytes", "0002 0002 6731", "0003 0000 00000000 ffff ffff 0000018bcfe56800 7fffffff"},
 		{"members null", "0002 0002 6731", "0003 0000 00000000 ffff ffff 0000018bcfe56800 ffffffff"},
-		{"short topic id", "0001 0002 6731 0006 6f7264657273 00000003", "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 02 0102"},
+		{
+			"short topic id", "0001 0002 6731 0006 6f7264657273 00000003",
+			"0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 02 0102",
+		},
 	} {
 		var corrupt *CorruptRecordError
 		if _, err := DecodeRecord(unhex(t, c.key), unhex(t, c.value)); !errors.As(err, &corrupt) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
-	if _, _, err := EncodeRecord(&GroupMetadataRecord{Group: strings.Repeat("g", 40000)}); !errors.Is(err, ErrRecordField) {
+	if _, _, err := EncodeRecord(&GroupMetadataRecord{Group: strings.Repeat("g", 40000)}); !errors.Is(err,
+		ErrRecordField) {
 		t.Errorf("a group id of 40000 bytes: %v", err)
 	}
 }
@@ -190,13 +234,17 @@ func TestB151_a_very_large_group_loads(t *testing.T) {
 
 // FuzzDecodeRecord checks that decoding never panics and that decoded records round-trip.
 func FuzzDecodeRecord(f *testing.F) {
-	f.Add(unhex(f, "0002 0002 6731"), unhex(f, "0004 09636f6e73756d6572 00000003 0672616e6765 036d31 0000018bcfe56800 02 036d31 00 0263 0a2f31302e302e302e31 000493e0 0000afc8 02aa 03bbcc 00 00"))
-	f.Add(unhex(f, "0001 0002 6731 0006 6f7264657273 00000003"), unhex(f, "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 10 0102030405060708090a0b0c0d0e0f10"))
+	f.Add(unhex(f, "0002 0002 6731"),
+		unhex(f, "0004 09636f6e73756d6572 00000003 0672616e6765 036d31 0000018bcfe56800 02 036d31 00 0263 0a2f31302e302e302e31 000493e0 0000afc8 02aa 03bbcc 00 00"))
+	f.Add(unhex(f, "0001 0002 6731 0006 6f7264657273 00000003"),
+		unhex(f, "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 10 0102030405060708090a0b0c0d0e0f10"))
 	f.Add([]byte{0, 2}, []byte{})
 	// Seed every record type, with one- and two-string keys and with empty, single-element and null fields.
 	for typ := range byte(17) {
 		for _, key := range []string{"0001 67", "0001 67 0001 6d"} {
-			for _, value := range [][]byte{bytes.Repeat([]byte{1}, 96), bytes.Repeat([]byte{2}, 192), make([]byte, 32)} {
+			for _, value := range [][]byte{
+				bytes.Repeat([]byte{1}, 96), bytes.Repeat([]byte{2}, 192), make([]byte, 32),
+			} {
 				f.Add(append([]byte{0, typ}, unhex(f, key)...), append([]byte{0, 0}, value...))
 			}
 		}
@@ -221,7 +269,8 @@ func FuzzDecodeRecord(f *testing.F) {
 		if err != nil || err2 != nil {
 			t.Fatalf("%+v: %v, %v", rec, err, err2)
 		}
-		if o, ok := rec.(*OffsetCommitRecord); ok && o.Value != nil && (o.Value.ExpireTimestamp >= 0 || o.Value.ExpireTimestamp < -1) {
+		if o, ok := rec.(*OffsetCommitRecord); ok && o.Value != nil &&
+			(o.Value.ExpireTimestamp >= 0 || o.Value.ExpireTimestamp < -1) {
 			return // re-encoded in a version with fewer fields
 		}
 		if _, retired := rec.(*ConsumerPartitionsRecord); retired {

@@ -215,16 +215,19 @@ func describeRecord(rec rigRecord) string {
 		v := rec.Value
 		var members []string
 		for _, m := range v.Members {
-			members = append(members, fmt.Sprintf("%s(%s):%s", m.MemberID, subscriptionWords(m.Subscription), assignmentWords(m.Assignment)))
+			members = append(members, fmt.Sprintf("%s(%s):%s", m.MemberID, subscriptionWords(m.Subscription),
+				assignmentWords(m.Assignment)))
 		}
 		return fmt.Sprintf("group %s gen=%d type=%q protocol=%s leader=%s members=[%s]",
-			rec.Group, v.Generation, v.ProtocolType, optional(v.Protocol), optional(v.Leader), strings.Join(members, " "))
+			rec.Group, v.Generation, v.ProtocolType, optional(v.Protocol), optional(v.Leader),
+			strings.Join(members, " "))
 	case *OffsetCommitRecord:
 		key := fmt.Sprintf("offset %s %s-%d", rec.Group, rec.Topic, rec.Partition)
 		if rec.Value == nil {
 			return key + " tombstone"
 		}
-		s := fmt.Sprintf("%s = %d epoch=%d metadata=%q%s", key, rec.Value.Offset, rec.Value.LeaderEpoch, shorten(rec.Value.Metadata), txn)
+		s := fmt.Sprintf("%s = %d epoch=%d metadata=%q%s", key, rec.Value.Offset, rec.Value.LeaderEpoch,
+			shorten(rec.Value.Metadata), txn)
 		if rec.Value.ExpireTimestamp >= 0 {
 			s += fmt.Sprintf(" expires=%d", rec.Value.ExpireTimestamp-1700000000000)
 		}
@@ -293,7 +296,8 @@ func describeResponse(response Response) string {
 					s += fmt.Sprintf(" %s-%d:%s", t.Topic, p.Partition, errWord(p.Err))
 					continue
 				}
-				s += fmt.Sprintf(" %s-%d:%d epoch=%d metadata=%q", t.Topic, p.Partition, p.Offset, p.LeaderEpoch, p.Metadata)
+				s += fmt.Sprintf(" %s-%d:%d epoch=%d metadata=%q", t.Topic, p.Partition, p.Offset, p.LeaderEpoch,
+					p.Metadata)
 			}
 		}
 		return s
@@ -333,7 +337,8 @@ func (s *Shard) dump() string {
 		dumpTable(add, id+" targets", g.targets)
 		dumpTable(add, id+" currents", g.currents)
 		dumpTable(add, id+" regexes", g.regexes)
-		add("%s owners %v instances %v topics %v regexes %v assignors %v classic %d unfinished %d", id, g.owners, g.instances, g.byTopic, g.byRegex, g.assignors, g.classic, g.unfinished)
+		add("%s owners %v instances %v topics %v regexes %v assignors %v classic %d unfinished %d", id, g.owners,
+			g.instances, g.byTopic, g.byRegex, g.assignors, g.classic, g.unfinished)
 		if g.vacant() {
 			add("vacant consumer group %s", id)
 		}

@@ -117,7 +117,8 @@ func (r *rig) step(st step) (*rig, error) {
 			MaxSize: int(st.int("max", 0)), InitialRebalanceDelay: ms("delay"),
 			OffsetsRetention: ms("retention"), RetentionCheckInterval: ms("check"),
 			ConsumerMaxSize: int(st.int("consumers", 0)), ConsumerSettings: consumerConfig(st),
-			NoUpgrade: st.str("migrate", "") == "downgrade" || st.str("migrate", "") == "disabled", NoDowngrade: st.str("migrate", "") == "upgrade" || st.str("migrate", "") == "disabled",
+			NoUpgrade:   st.str("migrate", "") == "downgrade" || st.str("migrate", "") == "disabled",
+			NoDowngrade: st.str("migrate", "") == "upgrade" || st.str("migrate", "") == "disabled",
 		}), nil
 	case "at":
 		var ms int64
@@ -127,13 +128,15 @@ func (r *rig) step(st step) (*rig, error) {
 		r.advance(r.start.Add(time.Duration(ms) * time.Millisecond))
 	case "join":
 		req := joinRequest(group, st.str("id", ""), st.str("instance", ""),
-			int32(st.int("session", 45000)), int32(st.int("rebalance", 300000)), st.str("protocols", "range:"+strings.ToLower(name)))
+			int32(st.int("session", 45000)), int32(st.int("rebalance", 300000)),
+			st.str("protocols", "range:"+strings.ToLower(name)))
 		req.Version = int16(st.int("v", 9))
 		req.ProtocolType = st.str("type", "consumer")
 		r.apply(r.s.JoinGroup(r.now, r.handle(name), RequestContext{ClientID: name, ClientHost: "/10.0.0.1"}, req))
 	case "sync":
 		req := &kmsg.SyncGroupRequest{
-			Version: int16(st.int("v", 5)), Group: group, MemberID: st.str("id", ""), InstanceID: st.pointer("instance"),
+			Version: int16(st.int("v", 5)), Group: group, MemberID: st.str("id", ""),
+			InstanceID: st.pointer("instance"),
 			Generation: int32(st.int("gen", 0)),
 		}
 		if req.Version >= 5 {
@@ -145,27 +148,32 @@ func (r *rig) step(st step) (*rig, error) {
 		}
 		for _, a := range strings.FieldsFunc(st.str("assign", ""), func(r rune) bool { return r == ',' }) {
 			id, assignment, _ := strings.Cut(a, ":")
-			req.GroupAssignment = append(req.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: id, MemberAssignment: []byte(assignment)})
+			req.GroupAssignment = append(req.GroupAssignment,
+				kmsg.SyncGroupRequestGroupAssignment{MemberID: id, MemberAssignment: []byte(assignment)})
 		}
 		r.apply(r.s.SyncGroup(r.now, r.handle(name), req))
 	case "heartbeat":
 		r.apply(r.s.Heartbeat(r.now, r.handle(name), &kmsg.HeartbeatRequest{
-			Version: 4, Group: group, MemberID: st.str("id", ""), InstanceID: st.pointer("instance"), Generation: int32(st.int("gen", 0)),
+			Version: 4, Group: group, MemberID: st.str("id", ""), InstanceID: st.pointer("instance"),
+			Generation: int32(st.int("gen", 0)),
 		}))
 	case "leave":
 		req := &kmsg.LeaveGroupRequest{Version: int16(st.int("v", 5)), Group: group, MemberID: st.str("id", "")}
 		for _, id := range strings.Split(st.str("id", ""), ",") {
-			req.Members = append(req.Members, kmsg.LeaveGroupRequestMember{MemberID: id, InstanceID: st.pointer("instance")})
+			req.Members = append(req.Members,
+				kmsg.LeaveGroupRequestMember{MemberID: id, InstanceID: st.pointer("instance")})
 		}
 		r.apply(r.s.LeaveGroup(r.now, r.handle(name), req))
 	case "commit":
 		r.apply(r.s.OffsetCommit(r.now, r.handle(name), &kmsg.OffsetCommitRequest{
-			Version: int16(st.int("v", 9)), Group: group, MemberID: st.str("id", ""), InstanceID: st.pointer("instance"),
+			Version: int16(st.int("v", 9)), Group: group, MemberID: st.str("id", ""),
+			InstanceID: st.pointer("instance"),
 			Generation: int32(st.int("gen", -1)), RetentionTimeMillis: st.int("keep", -1), Topics: st.topics(),
 		}))
 	case "txn-commit":
 		req := &kmsg.TxnOffsetCommitRequest{
-			Version: int16(st.int("v", 5)), Group: group, MemberID: st.str("id", ""), InstanceID: st.pointer("instance"),
+			Version: int16(st.int("v", 5)), Group: group, MemberID: st.str("id", ""),
+			InstanceID: st.pointer("instance"),
 			Generation: int32(st.int("gen", -1)), ProducerID: st.int("producer", 0),
 		}
 		for _, t := range st.topics() {
@@ -201,7 +209,8 @@ func (r *rig) step(st step) (*rig, error) {
 		for _, t := range st.topics() {
 			topic := kmsg.OffsetDeleteRequestTopic{Topic: t.Topic}
 			for _, p := range t.Partitions {
-				topic.Partitions = append(topic.Partitions, kmsg.OffsetDeleteRequestTopicPartition{Partition: p.Partition})
+				topic.Partitions = append(topic.Partitions,
+					kmsg.OffsetDeleteRequestTopicPartition{Partition: p.Partition})
 			}
 			req.Topics = append(req.Topics, topic)
 		}
@@ -214,7 +223,8 @@ func (r *rig) step(st step) (*rig, error) {
 		d := r.s.DescribeGroup(r.now, group)
 		r.printf("%s %s err=%s type=%q protocol=%q", d.Group, d.State, errWord(d.Err), d.ProtocolType, d.Protocol)
 		for _, m := range d.Members {
-			r.printf("  %s instance=%s metadata=%q assignment=%q", m.MemberID, optional(m.InstanceID), m.Metadata, m.Assignment)
+			r.printf("  %s instance=%s metadata=%q assignment=%q", m.MemberID, optional(m.InstanceID), m.Metadata,
+				m.Assignment)
 		}
 	case "list":
 		words := func(key string) []string {
@@ -275,7 +285,9 @@ func (st step) topics() []kmsg.OffsetCommitRequestTopic {
 			_, _ = fmt.Sscanf(letters, "%d", &n)
 			m = strings.Repeat("x", n)
 		}
-		p := kmsg.OffsetCommitRequestTopicPartition{Partition: partition, Offset: offset, LeaderEpoch: int32(st.int("epoch", -1)), Metadata: &m}
+		p := kmsg.OffsetCommitRequestTopicPartition{
+			Partition: partition, Offset: offset, LeaderEpoch: int32(st.int("epoch", -1)), Metadata: &m,
+		}
 		if st.str("metadata", "") == "null" {
 			p.Metadata = nil
 		}

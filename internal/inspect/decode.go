@@ -68,7 +68,8 @@ func shownCommit(c *group.OffsetCommitRecord) object {
 		return append(out, member{"Value", nil})
 	}
 	return append(out, member{"Value", object{
-		{"Offset", c.Value.Offset}, {"LeaderEpoch", c.Value.LeaderEpoch}, {"Metadata", c.Value.Metadata}, {"CommitTimestamp", c.Value.CommitTimestamp},
+		{"Offset", c.Value.Offset}, {"LeaderEpoch", c.Value.LeaderEpoch}, {"Metadata", c.Value.Metadata},
+		{"CommitTimestamp", c.Value.CommitTimestamp},
 		{"ExpireTimestamp", c.Value.ExpireTimestamp}, {"TopicID", kafka.UUID(c.Value.TopicID)},
 	}})
 }

@@ -90,19 +90,26 @@ func (d *dumper) file(path string) error {
 	case ".index":
 		return d.entries(path, data, 8, func(i int, e []byte) error {
 			offset, position := d.base(path)+int64(binary.BigEndian.Uint32(e)), int64(binary.BigEndian.Uint32(e[4:]))
-			return d.line(path, "index", fmt.Sprintf("offset %d position %d", offset, position), map[string]any{"offset": offset, "position": position})
+			return d.line(path, "index", fmt.Sprintf("offset %d position %d", offset, position),
+				map[string]any{"offset": offset, "position": position})
 		})
 	case ".timeindex":
 		return d.entries(path, data, 12, func(i int, e []byte) error {
 			timestamp, offset := int64(binary.BigEndian.Uint64(e)), d.base(path)+int64(binary.BigEndian.Uint32(e[8:]))
-			return d.line(path, "timeindex", fmt.Sprintf("timestamp %d offset %d", timestamp, offset), map[string]any{"timestamp": timestamp, "offset": offset})
+			return d.line(path, "timeindex", fmt.Sprintf("timestamp %d offset %d", timestamp, offset),
+				map[string]any{"timestamp": timestamp, "offset": offset})
 		})
 	case ".txnindex":
 		return d.entries(path, data, 34, func(i int, e []byte) error {
 			be := binary.BigEndian
-			producer, first, last, stable := int64(be.Uint64(e[2:])), int64(be.Uint64(e[10:])), int64(be.Uint64(e[18:])), int64(be.Uint64(e[26:]))
-			return d.line(path, "abortedTransaction", fmt.Sprintf("version %d producer %d first offset %d last offset %d last stable offset %d", be.Uint16(e), producer, first, last, stable),
-				map[string]any{"producerId": producer, "firstOffset": first, "lastOffset": last, "lastStableOffset": stable})
+			producer, first, last, stable :=
+				int64(be.Uint64(e[2:])), int64(be.Uint64(e[10:])), int64(be.Uint64(e[18:])), int64(be.Uint64(e[26:]))
+			return d.line(path, "abortedTransaction",
+				fmt.Sprintf("version %d producer %d first offset %d last offset %d last stable offset %d", be.Uint16(e),
+					producer, first, last, stable),
+				map[string]any{
+					"producerId": producer, "firstOffset": first, "lastOffset": last, "lastStableOffset": stable,
+				})
 		})
 	case ".snapshot":
 		return d.producers(path, data)
@@ -172,8 +179,14 @@ func (d *dumper) producers(path string, data []byte) error {
 		id, producerEpoch, sequence := int64(be.Uint64(e)), int16(be.Uint16(e[8:])), int32(be.Uint32(e[10:]))
 		offset, delta, timestamp := int64(be.Uint64(e[14:])), int32(be.Uint32(e[22:])), int64(be.Uint64(e[26:]))
 		coordinator, txn := int32(be.Uint32(e[34:])), int64(be.Uint64(e[38:]))
-		return d.line(path, "producer", fmt.Sprintf("producer %d epoch %d last sequence %d last offset %d offset delta %d timestamp %d coordinator epoch %d transaction since %s", id, producerEpoch, sequence, offset, delta, timestamp, coordinator, display.Number(txn)),
-			map[string]any{"producerId": id, "producerEpoch": producerEpoch, "lastSequence": sequence, "lastOffset": offset, "offsetDelta": delta, "timestamp": timestamp, "coordinatorEpoch": coordinator, "transactionFirstOffset": txn})
+		return d.line(path, "producer",
+			fmt.Sprintf("producer %d epoch %d last sequence %d last offset %d offset delta %d timestamp %d coordinator epoch %d transaction since %s",
+				id, producerEpoch, sequence, offset, delta, timestamp, coordinator, display.Number(txn)),
+			map[string]any{
+				"producerId": id, "producerEpoch": producerEpoch, "lastSequence": sequence, "lastOffset": offset,
+				"offsetDelta": delta, "timestamp": timestamp, "coordinatorEpoch": coordinator,
+				"transactionFirstOffset": txn,
+			})
 	})
 }
 
@@ -183,7 +196,9 @@ func (d *dumper) epochs(path string, data []byte) error {
 		return d.broken(path, "%v", err)
 	}
 	for _, e := range cache.Entries() {
-		if err := d.line(path, "leaderEpoch", fmt.Sprintf("leader epoch %d starts at offset %d", e.Epoch, e.StartOffset), map[string]any{"leaderEpoch": e.Epoch, "startOffset": e.StartOffset}); err != nil {
+		if err := d.line(path, "leaderEpoch",
+			fmt.Sprintf("leader epoch %d starts at offset %d", e.Epoch, e.StartOffset),
+			map[string]any{"leaderEpoch": e.Epoch, "startOffset": e.StartOffset}); err != nil {
 			return err
 		}
 	}
@@ -200,7 +215,9 @@ func (d *dumper) offsets(path string, data []byte) error {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	for _, tp := range partitions {
-		if err := d.line(path, "offset", fmt.Sprintf("%s offset %d", tp, positions[tp]), map[string]any{"topic": tp.Topic, "partition": tp.Partition, "offset": positions[tp]}); err != nil {
+		if err := d.line(path, "offset", fmt.Sprintf("%s offset %d", tp, positions[tp]), map[string]any{
+			"topic": tp.Topic, "partition": tp.Partition, "offset": positions[tp],
+		}); err != nil {
 			return err
 		}
 	}
@@ -219,7 +236,9 @@ func (d *dumper) metaProperties(path string, data []byte) error {
 	if m.DirectoryID != kafka.ZeroUUID {
 		directory = m.DirectoryID.String()
 	}
-	return d.line(path, "metaProperties", fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, display.Text(m.ClusterID), display.Number(node), display.Text(directory)),
+	return d.line(path, "metaProperties",
+		fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, display.Text(m.ClusterID),
+			display.Number(node), display.Text(directory)),
 		map[string]any{"version": m.Version, "clusterId": m.ClusterID, "nodeId": node, "directoryId": directory})
 }
 
@@ -228,8 +247,13 @@ func (d *dumper) quorumState(path string, data []byte) error {
 	if err != nil {
 		return d.broken(path, "%v", err)
 	}
-	return d.line(path, "quorumState", fmt.Sprintf("leader %s epoch %d voted for %s voters %v version %d", display.Number(int64(q.LeaderID)), q.LeaderEpoch, display.Number(int64(q.VotedID)), q.CurrentVoters, q.DataVersion),
-		map[string]any{"leaderId": q.LeaderID, "leaderEpoch": q.LeaderEpoch, "votedId": q.VotedID, "voters": q.CurrentVoters, "version": q.DataVersion})
+	return d.line(path, "quorumState",
+		fmt.Sprintf("leader %s epoch %d voted for %s voters %v version %d", display.Number(int64(q.LeaderID)),
+			q.LeaderEpoch, display.Number(int64(q.VotedID)), q.CurrentVoters, q.DataVersion),
+		map[string]any{
+			"leaderId": q.LeaderID, "leaderEpoch": q.LeaderEpoch, "votedId": q.VotedID, "voters": q.CurrentVoters,
+			"version": q.DataVersion,
+		})
 }
 
 func (d *dumper) raftState(path string, data []byte) error {
@@ -287,14 +311,20 @@ func (d *dumper) batch(path string, position int64, b record.Batch) error {
 	}
 	producer := ""
 	if b.HasProducerID() {
-		producer = fmt.Sprintf(" producer %d epoch %d sequence %d-%d", b.ProducerID(), b.ProducerEpoch(), b.BaseSequence(), b.LastSequence())
+		producer = fmt.Sprintf(" producer %d epoch %d sequence %d-%d", b.ProducerID(), b.ProducerEpoch(),
+			b.BaseSequence(), b.LastSequence())
 	}
-	text := fmt.Sprintf("batch %d-%d leader epoch %s records %d position %d bytes %d codec %v timestamp %d (%v) crc %08x%s %s",
-		b.BaseOffset(), b.LastOffset(), display.Number(int64(b.PartitionLeaderEpoch())), b.Count(), position, b.Length(), b.Codec(), b.MaxTimestamp(), b.TimestampType(), b.CRC(), producer, strings.Join(marks, " "))
+	text := fmt.Sprintf(
+		"batch %d-%d leader epoch %s records %d position %d bytes %d codec %v timestamp %d (%v) crc %08x%s %s",
+		b.BaseOffset(), b.LastOffset(), display.Number(int64(b.PartitionLeaderEpoch())), b.Count(), position,
+		b.Length(), b.Codec(), b.MaxTimestamp(), b.TimestampType(), b.CRC(), producer, strings.Join(marks, " "))
 	return d.line(path, "batch", strings.TrimSpace(text), map[string]any{
-		"baseOffset": b.BaseOffset(), "lastOffset": b.LastOffset(), "leaderEpoch": b.PartitionLeaderEpoch(), "count": b.Count(), "position": position, "size": b.Length(),
-		"codec": b.Codec().String(), "maxTimestamp": b.MaxTimestamp(), "timestampType": b.TimestampType().String(), "crc": b.CRC(), "producerId": b.ProducerID(), "producerEpoch": b.ProducerEpoch(),
-		"baseSequence": b.BaseSequence(), "lastSequence": b.LastSequence(), "isTransactional": b.IsTransactional(), "isControl": b.IsControl(),
+		"baseOffset": b.BaseOffset(), "lastOffset": b.LastOffset(), "leaderEpoch": b.PartitionLeaderEpoch(),
+		"count": b.Count(), "position": position, "size": b.Length(),
+		"codec": b.Codec().String(), "maxTimestamp": b.MaxTimestamp(), "timestampType": b.TimestampType().String(),
+		"crc": b.CRC(), "producerId": b.ProducerID(), "producerEpoch": b.ProducerEpoch(),
+		"baseSequence": b.BaseSequence(), "lastSequence": b.LastSequence(), "isTransactional": b.IsTransactional(),
+		"isControl": b.IsControl(),
 	})
 }
 
@@ -309,7 +339,8 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 		if err != nil {
 			return err
 		}
-		return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d %s %s", offset, timestamp, name, text), map[string]any{"offset": offset, "timestamp": timestamp, "type": name, "payload": value})
+		return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d %s %s", offset, timestamp, name, text),
+			map[string]any{"offset": offset, "timestamp": timestamp, "type": name, "payload": value})
 	}
 	var headers []display.JSONHeader
 	shown := ""
@@ -331,7 +362,8 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 	if headers != nil {
 		fields["headers"] = headers
 	}
-	return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d key %s value %s%s", offset, timestamp, quoted(r.Key), quoted(r.Value), shown), fields)
+	return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d key %s value %s%s", offset, timestamp,
+		quoted(r.Key), quoted(r.Value), shown), fields)
 }
 
 // quoted formats bytes as null, a quoted string, or base64.
@@ -351,7 +383,8 @@ const maxDumpedBatch = 128 << 20
 
 // dumpable lists the supported file name suffixes, in output order.
 var dumpable = []string{
-	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState, "raft-state", ".checkpoint",
+	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState,
+	"raft-state", ".checkpoint",
 	".log", ".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
 }
 
@@ -383,10 +416,13 @@ func (d *dumper) path(path string) error {
 		}
 	}
 	if len(names) == 0 && len(partitions) > 0 {
-		return badArgument("log dump: %s is a data directory: name a partition in it, such as %s", path, filepath.Join(path, partitions[len(partitions)-1]))
+		return badArgument("log dump: %s is a data directory: name a partition in it, such as %s", path,
+			filepath.Join(path, partitions[len(partitions)-1]))
 	}
 	if len(names) == 0 {
-		return badArgument("log dump: %s holds no supported file: name a data directory, or a partition such as stele-data/orders-0", path)
+		return badArgument(
+			"log dump: %s holds no supported file: name a data directory, or a partition such as stele-data/orders-0",
+			path)
 	}
 	slices.SortStableFunc(names, func(a, b string) int { return dumpKind(a) - dumpKind(b) })
 	for _, name := range names {
@@ -395,7 +431,8 @@ func (d *dumper) path(path string) error {
 		}
 	}
 	for _, name := range partitions {
-		if err := d.line(filepath.Join(path, name), "partition", filepath.Join(path, name), map[string]any{}); err != nil {
+		if err := d.line(filepath.Join(path, name), "partition", filepath.Join(path, name),
+			map[string]any{}); err != nil {
 			return err
 		}
 	}

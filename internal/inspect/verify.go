@@ -100,7 +100,8 @@ func (v *verification) dir(dir string) error {
 		return err
 	}
 	if len(partitions) == 0 && !own {
-		return badArgument("log verify: %s holds no partition: name a data directory or a directory in it such as orders-0", dir)
+		return badArgument(
+			"log verify: %s holds no partition: name a data directory or a directory in it such as orders-0", dir)
 	}
 	if live {
 		v.progress(home + " is in use by a running node: checked as it changes")
@@ -161,7 +162,9 @@ func (v *verification) partition(dir string, live bool) (log.Report, *metadata.I
 			return log.Report{Start: -1, End: -1}, nil, nil // deleted meanwhile
 		}
 		again, img, err2 := v.look(dir)
-		again.Problems = slices.DeleteFunc(again.Problems, func(p log.Problem) bool { return err == nil && !slices.Contains(report.Problems, p) })
+		again.Problems = slices.DeleteFunc(again.Problems, func(p log.Problem) bool {
+			return err == nil && !slices.Contains(report.Problems, p)
+		})
 		report, image, err = again, img, err2
 	}
 	return report, image, err
@@ -206,7 +209,9 @@ func (v *verification) own(dir string) (any bool, err error) {
 		return err
 	})
 	if err == nil {
-		err = read("bootstrap.checkpoint", func([]byte) error { return quorum.VerifySnapshot(v.fs, filepath.Join(dir, "bootstrap.checkpoint")) })
+		err = read("bootstrap.checkpoint", func([]byte) error {
+			return quorum.VerifySnapshot(v.fs, filepath.Join(dir, "bootstrap.checkpoint"))
+		})
 	}
 	return any, err
 }
@@ -216,7 +221,9 @@ func (v *verification) own(dir string) (any bool, err error) {
 func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPartition]log.Report) error {
 	_, err := v.fs.Stat(filepath.Join(dir, log.CleanShutdownName))
 	clean := err == nil && !live
-	for _, name := range []string{log.RecoveryPointCheckpoint, log.LogStartCheckpoint, log.HighWatermarkCheckpoint, log.CleanerCheckpoint} {
+	for _, name := range []string{
+		log.RecoveryPointCheckpoint, log.LogStartCheckpoint, log.HighWatermarkCheckpoint, log.CleanerCheckpoint,
+	} {
 		data, err := vfs.ReadFile(v.fs, filepath.Join(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -231,7 +238,12 @@ func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPa
 		}
 		for tp, offset := range positions {
 			if report, ok := logs[tp]; ok && clean && report.End >= 0 && offset > report.End {
-				v.found(dir, []log.Problem{{File: name, Offset: offset, Text: fmt.Sprintf("checkpoint is out of range for %s, whose log ends at %d", tp, report.End)}})
+				v.found(dir, []log.Problem{
+					{
+						File: name, Offset: offset,
+						Text: fmt.Sprintf("checkpoint is out of range for %s, whose log ends at %d", tp, report.End),
+					},
+				})
 			}
 		}
 	}
@@ -243,7 +255,9 @@ func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Repor
 	if v.image == nil {
 		return
 	}
-	for _, tp := range slices.SortedFunc(maps.Keys(logs), func(a, b kafka.TopicPartition) int { return strings.Compare(a.String(), b.String()) }) {
+	for _, tp := range slices.SortedFunc(maps.Keys(logs), func(a, b kafka.TopicPartition) int {
+		return strings.Compare(a.String(), b.String())
+	}) {
 		if tp.Topic == kafka.MetadataTopic {
 			continue
 		}
@@ -254,9 +268,11 @@ func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Repor
 		topic, ok := v.image.Topic(tp.Topic)
 		switch {
 		case !ok:
-			v.note("%s: the metadata has no topic %s; the next start would rename this partition as a stray", filepath.Join(dir, tp.String()), tp.Topic)
+			v.note("%s: the metadata has no topic %s; the next start would rename this partition as a stray",
+				filepath.Join(dir, tp.String()), tp.Topic)
 		case topic.ID != kafka.UUID(id):
-			v.note("%s: its topic id is %s, but the metadata has %s; the next start would rename it as a stray", filepath.Join(dir, tp.String()), kafka.UUID(id), topic.ID)
+			v.note("%s: its topic id is %s, but the metadata has %s; the next start would rename it as a stray",
+				filepath.Join(dir, tp.String()), kafka.UUID(id), topic.ID)
 		}
 	}
 }

@@ -50,7 +50,10 @@ func TestVerifyRechecksLiveDirectories(t *testing.T) {
 			if err := os.Mkdir(dir, 0o755); err != nil {
 				t.Fatal(err)
 			}
-			for file, data := range map[string]string{"leader-epoch-checkpoint": "0\n1\n0 0\n", "partition.metadata": "version: 0\ntopic_id: AQIDAAAAAAAAAAAAAAAAAA", name: string(c.first)} {
+			for file, data := range map[string]string{
+				"leader-epoch-checkpoint": "0\n1\n0 0\n",
+				"partition.metadata":      "version: 0\ntopic_id: AQIDAAAAAAAAAAAAAAAAAA", name: string(c.first),
+			} {
 				if err := os.WriteFile(filepath.Join(dir, file), []byte(data), 0o644); err != nil {
 					t.Fatal(err)
 				}

@@ -48,7 +48,8 @@ func ValidTopicName(name string) string {
 	}
 	for _, r := range name {
 		if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-') {
-			return "Topic name is invalid: '" + name + "' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
+			return "Topic name is invalid: '" + name +
+				"' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
 		}
 	}
 	return ""

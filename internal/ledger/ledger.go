@@ -79,8 +79,9 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 		l.lost++
 		sum := r.overflow.Cost
 		r.overflow = Event{
-			Time: e.Time, Kind: e.Kind, Warning: e.Warning || r.overflow.Warning, Partition: -1, Coalesced: r.overflow.Coalesced + 1,
-			Message: "more events of this kind", Cause: "too many in one minute to keep each",
+			Time: e.Time, Kind: e.Kind, Warning: e.Warning || r.overflow.Warning, Partition: -1,
+			Coalesced: r.overflow.Coalesced + 1,
+			Message:   "more events of this kind", Cause: "too many in one minute to keep each",
 			Cost: Cost{sum.Records + e.Cost.Records, sum.Bytes + e.Cost.Bytes, max(sum.StalledMs, e.Cost.StalledMs)},
 		}
 		return true

@@ -18,12 +18,16 @@ func newLogged() (*Ledger, *slog.Logger, *bytes.Buffer) {
 // Record produces the log line, the counter and the event, whose JSON format is stable.
 func TestOneCallMakesLineCountAndEvent(t *testing.T) {
 	l, logger, lines := newLogged()
-	Record(logger, Entry{Topic: "t", Partition: new(int32(2)), Reason: LogRecovered, Cause: "why", Info: TruncationInfo{From: 120, To: 90}})
+	Record(logger, Entry{
+		Topic: "t", Partition: new(int32(2)), Reason: LogRecovered, Cause: "why",
+		Info: TruncationInfo{From: 120, To: 90},
+	})
 	Record(logger, Entry{Quiet: true, Group: strings.Repeat("g", 1<<15), Info: ElectionInfo{}})
 	Record(logger, Entry{Topic: Topic, Info: ElectionInfo{}})
 	logger.Info("plain")
 	events := l.Read(time.Now(), ID{}, 10).Events
-	if counts, _ := l.Counts(); len(events) != 2 || counts[Truncation] != 1 || counts[Election] != 1 || len(events[1].Group) > maxText+3 {
+	if counts, _ := l.Counts(); len(events) != 2 || counts[Truncation] != 1 || counts[Election] != 1 ||
+		len(events[1].Group) > maxText+3 {
 		t.Fatalf("events %v, counts %v", events, counts)
 	}
 	const want = `"node":7,"incarnation":"one","sequence":1,"kind":"truncation","reason":"log-recovered","warning":true,"message":"log recovered","topic":"t","partition":2,"cause":"why","actor":"node 7","cost":{"records":30},"details":{"bytes":"0","from":"120","leaderEpoch":"0","to":"90"}}`
@@ -52,7 +56,8 @@ func TestRepeatsAreCoalesced(t *testing.T) {
 	}
 	clients.Wait()
 	page := l.Read(time.Now().Add(window), ID{}, 10)
-	if len(page.Events) != 2 || page.Events[1].Coalesced != 999 || page.Lost != 0 || strings.Count(lines.String(), "\n") != 1 {
+	if len(page.Events) != 2 || page.Events[1].Coalesced != 999 || page.Lost != 0 ||
+		strings.Count(lines.String(), "\n") != 1 {
 		t.Errorf("%+v\n%s", page, lines)
 	}
 }
@@ -66,7 +71,8 @@ func TestOverflowIsSummarized(t *testing.T) {
 	}
 	page := l.Read(now.Add(window), ID{}, ringSize)
 	sum := page.Events[len(page.Events)-1]
-	if len(page.Events) != perWindow+2 || page.Events[0].Kind != Election || sum.Coalesced != 5000 || sum.Cost.Records != 10000 || page.Lost != 5000 {
+	if len(page.Events) != perWindow+2 || page.Events[0].Kind != Election || sum.Coalesced != 5000 ||
+		sum.Cost.Records != 10000 || page.Lost != 5000 {
 		t.Errorf("%d events, %d lost, the last %+v", len(page.Events), page.Lost, sum)
 	}
 }
@@ -98,7 +104,9 @@ func TestRingsDropTheOldest(t *testing.T) {
 func BenchmarkRecord(b *testing.B) {
 	logger := New(1, "one").Logger(slog.New(slog.DiscardHandler))
 	for b.Loop() {
-		Record(logger, Entry{Topic: "t", Reason: LogStartMoved, Cause: "retention.ms", Info: LogStartInfo{From: 1000, To: 2000}})
+		Record(logger, Entry{
+			Topic: "t", Reason: LogStartMoved, Cause: "retention.ms", Info: LogStartInfo{From: 1000, To: 2000},
+		})
 	}
 }
 

@@ -113,7 +113,8 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 	if err != nil {
 		return AppendInfo{}, err
 	}
-	batch, info.Rebuilt, info.MaxTimestamp, info.Bytes = valid.Batch, valid.Rebuilt, valid.MaxTimestamp, len(valid.Batch)
+	batch, info.Rebuilt, info.MaxTimestamp, info.Bytes =
+		valid.Batch, valid.Rebuilt, valid.MaxTimestamp, len(valid.Batch)
 	if c.LogAppendTime {
 		info.LogAppendTime = batch.MaxTimestamp()
 	}
@@ -136,8 +137,10 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 		return AppendInfo{}, err
 	}
 	if duplicate != nil {
-		return AppendInfo{BaseOffset: duplicate.BaseOffset(), LastOffset: duplicate.LastOffset, LogAppendTime: duplicate.Timestamp,
-			LogStartOffset: l.logStart, Duplicate: true, MaxTimestamp: duplicate.Timestamp, Held: l.held(duplicate.LastOffset), Throttle: info.Throttle}, nil
+		return AppendInfo{BaseOffset: duplicate.BaseOffset(), LastOffset: duplicate.LastOffset,
+			LogAppendTime:  duplicate.Timestamp,
+			LogStartOffset: l.logStart, Duplicate: true, MaxTimestamp: duplicate.Timestamp,
+			Held: l.held(duplicate.LastOffset), Throttle: info.Throttle}, nil
 	}
 	batch.SetBaseOffset(l.leo)
 	batch.SetPartitionLeaderEpoch(leaderEpoch)
@@ -155,7 +158,8 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 func validateOptions(c *Config, o *AppendOptions) record.ValidateOptions {
 	v := record.ValidateOptions{
 		ProduceVersion: o.RequestVersion, BeforeMaxMs: c.TimestampBeforeMaxMs, AfterMaxMs: c.TimestampAfterMaxMs,
-		MaxMessageBytes: int(c.MaxMessageBytes), Compact: c.Cleanup.Compacts(), MaxRecordBytes: int(c.MaxDecompressedBytes),
+		MaxMessageBytes: int(c.MaxMessageBytes), Compact: c.Cleanup.Compacts(),
+		MaxRecordBytes: int(c.MaxDecompressedBytes),
 	}
 	if o.Origin != OriginClient {
 		v.Origin = record.FromCoordinator
@@ -245,7 +249,8 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 		}
 	}
 	// As on the leader, the disk reserve is kept for markers, coordinators and the metadata log.
-	if clientBytes > 0 && o.Origin != OriginQuorum && l.o.Topic != kafka.GroupTopic && l.o.Topic != kafka.TransactionTopic {
+	if clientBytes > 0 && o.Origin != OriginQuorum && l.o.Topic != kafka.GroupTopic &&
+		l.o.Topic != kafka.TransactionTopic {
 		if _, err := l.o.space.Admit(clientBytes, l.o.Now); err != nil {
 			return AppendInfo{}, l.retriableError("append", err)
 		}
@@ -488,7 +493,8 @@ func (l *Log) roll(base int64) error {
 		return err
 	}
 	if err := l.writeSnapshot(base, false); err != nil {
-		l.o.Logger.Warn("failed to write producer snapshot", "topic", l.o.Topic, "partition", l.o.Partition, "offset", base, "cause", err)
+		l.o.Logger.Warn("failed to write producer snapshot", "topic", l.o.Topic, "partition", l.o.Partition,
+			"offset", base, "cause", err)
 	}
 	old.sealed = sealed
 	l.setSegments(append(slices.Clip(l.list.segs), next))

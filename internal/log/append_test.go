@@ -112,7 +112,8 @@ func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 	}
 	close(done)
 	wg.Wait()
-	t.Logf("%d appends in %d segments and %d operations of readers in %v", n, x.log.SegmentCount(), operations.Load(), time.Since(began).Round(time.Millisecond))
+	t.Logf("%d appends in %d segments and %d operations of readers in %v", n, x.log.SegmentCount(), operations.Load(),
+		time.Since(began).Round(time.Millisecond))
 	if x.leo() != n {
 		t.Errorf("end offset %d", x.leo())
 	}
@@ -214,7 +215,9 @@ func TestA4_panic_during_an_append(t *testing.T) {
 // during a roll may fail the log.
 func TestA4_index_panics_after_the_write(t *testing.T) {
 	t.Parallel()
-	for file, kind := range map[string]vfs.OpKind{indexName(0): vfs.OpWrite, timeName(0): vfs.OpWrite, ".log": vfs.OpCreate, ".snapshot": vfs.OpCreate} {
+	for file, kind := range map[string]vfs.OpKind{
+		indexName(0): vfs.OpWrite, timeName(0): vfs.OpWrite, ".log": vfs.OpCreate, ".snapshot": vfs.OpCreate,
+	} {
 		for skip := range 3 {
 			x := newTester(t, Config{IndexIntervalBytes: 1, SegmentBytes: 20_000})
 			f := x.onFault()
@@ -274,7 +277,8 @@ func TestA5_disk_full(t *testing.T) {
 		t.Errorf("end %d, %d bytes", x.leo(), len(x.file(logName(0))))
 	}
 	path := x.dir + "/" + logName(0)
-	if got, want := f.Operations(), []string{"write " + path, "truncate " + path, "sync " + path}; !slices.Equal(got, want) {
+	if got, want := f.Operations(),
+		[]string{"write " + path, "truncate " + path, "sync " + path}; !slices.Equal(got, want) {
 		t.Errorf("operations %v, want %v", got, want)
 	}
 	if x.log.Err() != nil {
@@ -373,7 +377,8 @@ func TestA10_every_operation_fails(t *testing.T) {
 				if got := len(x.offsets()); got != want {
 					t.Errorf("%v at operation %d (%v): %d batches, want %d", how, n, f.Operations(), got, want)
 				}
-				if info, err := x.try(exactly(110, ts0), 3, AppendOptions{}); err != nil || info.BaseOffset != int64(want) {
+				if info, err := x.try(exactly(110, ts0), 3, AppendOptions{}); err != nil ||
+					info.BaseOffset != int64(want) {
 					t.Errorf("%v at operation %d: next %d, %v", how, n, info.BaseOffset, err)
 				}
 				want++
@@ -515,7 +520,8 @@ func TestFollowerAppend(t *testing.T) {
 		t.Errorf("only a newer epoch: %+v, %v", info, err)
 	}
 	var off *UnexpectedOffsetError
-	if _, err := x.log.AppendAsFollower(slices.Concat(set(30, 6), set(35, 6)), 6); !errors.As(err, &off) || off.Expected != 40 {
+	if _, err := x.log.AppendAsFollower(slices.Concat(set(30, 6), set(35, 6)), 6); !errors.As(err, &off) ||
+		off.Expected != 40 {
 		t.Errorf("overlap: %v", err)
 	}
 	var ep *UnexpectedEpochError

@@ -10,8 +10,9 @@ import (
 )
 
 func benchLog(b *testing.B) *Log {
-	l, err := Open(Options{FS: vfs.OS(), Dir: b.TempDir() + "/t-0", Topic: "t", RecoveryPoint: -1, LogStart: -1, HighWatermark: -1,
-		Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), Config: Config{RetentionBytes: 1 << 28}})
+	l, err := Open(Options{FS: vfs.OS(), Dir: b.TempDir() + "/t-0", Topic: "t", RecoveryPoint: -1, LogStart: -1,
+		HighWatermark: -1,
+		Logger:        slog.New(slog.NewTextHandler(io.Discard, nil)), Config: Config{RetentionBytes: 1 << 28}})
 	if err != nil {
 		b.Fatal(err)
 	}

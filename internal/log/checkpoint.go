@@ -71,7 +71,9 @@ func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 
 // readCheckpoint reads a checkpoint file. A missing file counts as empty. So does a corrupt one, which is reported and
 // renamed.
-func readCheckpoint(fsys vfs.FS, path string, now time.Time, report func(error)) (map[kafka.TopicPartition]int64, error) {
+func readCheckpoint(
+	fsys vfs.FS, path string, now time.Time, report func(error),
+) (map[kafka.TopicPartition]int64, error) {
 	data, err := vfs.ReadFile(fsys, path)
 	if isNotExist(err) {
 		return map[kafka.TopicPartition]int64{}, nil

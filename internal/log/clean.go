@@ -83,7 +83,8 @@ func (c *cleaning) run() (CleanResult, error) {
 		return c.result, err
 	}
 	c.result.From, c.result.To, c.result.Keys = c.dirt.FirstDirty, end, keys.size
-	c.filter = filter{keys: keys, txns: transactionsOf(c.view, 0), nowMs: c.o.now.UnixMilli(), retentionMs: conf.DeleteRetentionMs,
+	c.filter = filter{keys: keys, txns: transactionsOf(c.view, 0), nowMs: c.o.now.UnixMilli(),
+		retentionMs: conf.DeleteRetentionMs,
 		uncleanable: c.dirt.Uncleanable}
 	for group := range c.groups(end, conf) {
 		if err := c.cleanGroup(group); err != nil {
@@ -98,7 +99,8 @@ func (c *cleaning) run() (CleanResult, error) {
 	}
 	l.cleanedTo.Store(end)
 	l.event(Event{Kind: EventCleaned, From: c.result.From, To: end, Bytes: c.result.BytesBefore - c.result.BytesAfter,
-		Cause: fmt.Sprintf("compacted from %d to %d bytes and from %d to %d records", c.result.BytesBefore, c.result.BytesAfter, c.result.RecordsBefore, c.result.RecordsAfter)})
+		Cause: fmt.Sprintf("compacted from %d to %d bytes and from %d to %d records", c.result.BytesBefore,
+			c.result.BytesAfter, c.result.RecordsBefore, c.result.RecordsAfter)})
 	return c.result, nil
 }
 
@@ -248,7 +250,8 @@ func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool)
 				size += st.size
 				offsets += st.offsets.Len() * index.OffsetEntrySize
 				times += st.times.Len() * index.TimeEntrySize
-				fits := size <= int64(conf.SegmentBytes) && offsets <= int(conf.SegmentIndexBytes) && times <= int(conf.SegmentIndexBytes) &&
+				fits := size <= int64(conf.SegmentBytes) && offsets <= int(conf.SegmentIndexBytes) &&
+					times <= int(conf.SegmentIndexBytes) &&
 					(st.size == 0 || lastOffset(to)-segs[from].base <= math.MaxInt32)
 				if to > from && !fits {
 					break
@@ -331,7 +334,8 @@ func (l *Log) dropCleaned() {
 		return
 	}
 	for _, n := range names {
-		if _, named := fileOffset(n); named && len(n) > len(cleanedSuffix) && n[len(n)-len(cleanedSuffix):] == cleanedSuffix {
+		if _, named := fileOffset(n); named && len(n) > len(cleanedSuffix) &&
+			n[len(n)-len(cleanedSuffix):] == cleanedSuffix {
 			_ = l.o.FS.Remove(l.path(n))
 		}
 	}
@@ -424,7 +428,8 @@ func (w *cleanedWriter) endSegment() error {
 	files := []struct {
 		name string
 		data []byte
-	}{{indexName(base), index.FormatOffsetEntries(w.state.offsets.Entries)}, {timeName(base), index.FormatTimeEntries(w.state.times.Entries)},
+	}{{indexName(base), index.FormatOffsetEntries(w.state.offsets.Entries)},
+		{timeName(base), index.FormatTimeEntries(w.state.times.Entries)},
 		{txnName(base), index.FormatTxnEntries(w.state.txns)}}
 	for _, f := range files {
 		if len(f.data) == 0 && f.name == txnName(base) && !empty {
@@ -534,7 +539,8 @@ func (l *Log) renameCleaned(segs []*segment, from, to string) error {
 				}
 			}
 			vfs.Failpoint("swap-rename")
-			if err := l.o.FS.Rename(l.path(name+from), l.path(name+to)); err != nil && !(name == txnName(s.base) && isNotExist(err)) {
+			if err := l.o.FS.Rename(l.path(name+from), l.path(name+to)); err != nil &&
+				!(name == txnName(s.base) && isNotExist(err)) {
 				return err
 			}
 		}

@@ -22,21 +22,26 @@ func compaction(b *testing.B, codec record.Codec) {
 	values := make([][]byte, 256) // about 50% compressible
 	for i := range values {
 		for len(values[i]) < 512 {
-			values[i] = fmt.Appendf(values[i], "%q:%x,", []string{"account", "balance", "customer", "latency", "session"}[rng.IntN(5)], rng.Uint64())
+			values[i] = fmt.Appendf(values[i], "%q:%x,",
+				[]string{"account", "balance", "customer", "latency", "session"}[rng.IntN(5)], rng.Uint64())
 		}
 	}
 	for b.Loop() {
 		b.StopTimer()
 		c := DefaultConfig()
 		c.Cleanup, c.SegmentBytes = CleanupCompact, 32<<20
-		l, err := Open(Options{FS: vfs.OS(), Dir: b.TempDir() + "/t-0", Topic: "t", Config: c, RecoveryPoint: -1, LogStart: -1, HighWatermark: -1, CleanedTo: -1})
+		l, err := Open(Options{
+			FS: vfs.OS(), Dir: b.TempDir() + "/t-0", Topic: "t", Config: c, RecoveryPoint: -1, LogStart: -1,
+			HighWatermark: -1, CleanedTo: -1,
+		})
 		if err != nil {
 			b.Fatal(err)
 		}
 		for size := 0; size < 128<<20; {
 			builder := record.NewBuilder(record.BuilderOptions{Codec: codec})
 			for range 30 {
-				if err := builder.Append(time.Now().UnixMilli(), fmt.Appendf(nil, "customer-%07d", rng.IntN(33_000)), values[rng.IntN(len(values))], nil); err != nil {
+				if err := builder.Append(time.Now().UnixMilli(), fmt.Appendf(nil, "customer-%07d", rng.IntN(33_000)),
+					values[rng.IntN(len(values))], nil); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -57,7 +62,9 @@ func compaction(b *testing.B, codec record.Codec) {
 		}
 		b.SetBytes(d.DirtyBytes)
 		b.StartTimer()
-		r, err := l.clean(d, cleanOptions{now: time.Now(), mapBytes: 128 << 20, mapLoad: 0.9, throttle: func(int) error { return nil }})
+		r, err := l.clean(d, cleanOptions{
+			now: time.Now(), mapBytes: 128 << 20, mapLoad: 0.9, throttle: func(int) error { return nil },
+		})
 		b.StopTimer()
 		if err != nil || r.BytesAfter*3 > r.BytesBefore {
 			b.Fatalf("%+v, %v", r, err)

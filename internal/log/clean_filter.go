@@ -215,7 +215,8 @@ func (f *filter) rebuild(b record.Batch, keep []bool, horizon *int64) (record.Ba
 		f.built = make([]byte, 0, max(size, cleanedBufSize))
 	}
 	o := record.BuilderOptions{Codec: b.Codec(), TimestampType: b.TimestampType(), LogAppendTime: b.MaxTimestamp(),
-		Transactional: b.IsTransactional(), Control: b.IsControl(), BaseOffset: b.BaseOffset(), DeleteHorizon: horizon, SizeHint: b.Length(), Buffer: f.built}
+		Transactional: b.IsTransactional(), Control: b.IsControl(), BaseOffset: b.BaseOffset(), DeleteHorizon: horizon,
+		SizeHint: b.Length(), Buffer: f.built}
 	if b.HasProducerID() {
 		o.Producer = &record.Producer{ID: b.ProducerID(), Epoch: b.ProducerEpoch(), BaseSequence: b.BaseSequence()}
 	}

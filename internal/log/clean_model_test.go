@@ -70,7 +70,10 @@ func (m *cleanModel) records() (batch record.BuilderOptions, list []kv) {
 		}
 		list = append(list, r)
 	}
-	return record.BuilderOptions{Codec: rapid.SampledFrom([]record.Codec{record.None, record.None, record.LZ4, record.Snappy}).Draw(m.t, "codec")}, list
+	return record.BuilderOptions{
+		Codec: rapid.SampledFrom([]record.Codec{record.None, record.None, record.LZ4, record.Snappy}).Draw(m.t,
+			"codec"),
+	}, list
 }
 
 // table returns the latest committed value of each key in the full history.
@@ -150,7 +153,9 @@ func (m *cleanModel) pass() {
 		seed := rapid.Uint64().Draw(m.t, "seed")
 		m.f.Add(vfs.Rule{Kind: vfs.OpAny, Skip: at, Before: func() { image = m.x.fork(loss, seed) }})
 	}
-	r, err := m.x.log.clean(d, cleanOptions{now: m.x.now, mapBytes: size, mapLoad: 0.9, throttle: func(int) error { return nil }})
+	r, err := m.x.log.clean(d, cleanOptions{
+		now: m.x.now, mapBytes: size, mapLoad: 0.9, throttle: func(int) error { return nil },
+	})
 	m.f.Clear()
 	if err != nil {
 		m.t.Fatalf("clean: %v", err)
@@ -252,8 +257,10 @@ func (m *cleanModel) check(when string) {
 	unended := map[int64]int64{} // each producer's first batch not followed by a marker
 	m.inLog(func(b record.Batch) {
 		was := m.batches[b.BaseOffset()]
-		if was == nil || was.LastOffset() != b.LastOffset() || was.PartitionLeaderEpoch() != b.PartitionLeaderEpoch() || was.ProducerID() != b.ProducerID() ||
-			was.BaseSequence() != b.BaseSequence() || was.IsTransactional() != b.IsTransactional() || was.IsControl() != b.IsControl() {
+		if was == nil || was.LastOffset() != b.LastOffset() || was.PartitionLeaderEpoch() != b.PartitionLeaderEpoch() ||
+			was.ProducerID() != b.ProducerID() ||
+			was.BaseSequence() != b.BaseSequence() || was.IsTransactional() != b.IsTransactional() ||
+			was.IsControl() != b.IsControl() {
 			m.t.Fatalf("%s: batch at %d is no longer what it was", when, b.BaseOffset())
 		}
 		switch {
@@ -271,7 +278,8 @@ func (m *cleanModel) check(when string) {
 			if err != nil {
 				m.t.Fatalf("%s: %v", when, err)
 			}
-			if got := fmt.Sprintf("%s=%s %t %d", r.Key, r.Value, r.Value == nil, b.TimestampOf(r)); old[b.OffsetOf(r)] != got {
+			if got := fmt.Sprintf("%s=%s %t %d", r.Key, r.Value, r.Value == nil,
+				b.TimestampOf(r)); old[b.OffsetOf(r)] != got {
 				m.t.Fatalf("%s: record %d is %s, was %s", when, b.OffsetOf(r), got, old[b.OffsetOf(r)])
 			}
 		}
@@ -326,7 +334,8 @@ func (m *cleanModel) checkCompacted(r CleanResult, d Dirtiness) {
 			case rec.Key == nil:
 				m.t.Fatalf("keyless record %d is still there", offset)
 			case newest[string(rec.Key)] != offset+1:
-				m.t.Fatalf("record %d of key %s is still there, %d is newer", offset, rec.Key, newest[string(rec.Key)]-1)
+				m.t.Fatalf("record %d of key %s is still there, %d is newer", offset, rec.Key,
+					newest[string(rec.Key)]-1)
 			}
 			present[offset] = true
 		}
@@ -347,8 +356,10 @@ func (m *cleanModel) checkCompacted(r CleanResult, d Dirtiness) {
 				continue
 			}
 			since := m.covered[offset]
-			if must := rec.Value != nil || since.IsZero() || m.x.now.Sub(since) < modelRetention; must && !present[offset] {
-				m.t.Fatalf("record %d, the newest of key %s, is gone; covered since %v, now %v", offset, rec.Key, since, m.x.now)
+			if must := rec.Value != nil || since.IsZero() || m.x.now.Sub(since) < modelRetention; must &&
+				!present[offset] {
+				m.t.Fatalf("record %d, the newest of key %s, is gone; covered since %v, now %v", offset, rec.Key, since,
+					m.x.now)
 			}
 		}
 	}
@@ -361,11 +372,17 @@ func TestS070_compaction_property(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &cleanModel{t: rt, batches: map[int64]record.Batch{}, aborted: map[int64]bool{}, open: map[int64][]int64{},
-			sequence: map[int64]int32{}, last: map[int64]record.Batch{}, covered: map[int64]time.Time{}, horizon: map[int64]time.Time{}}
-		m.x = newTester(rt, Config{Cleanup: CleanupCompact, SegmentBytes: 600, IndexIntervalBytes: 200, DeleteRetentionMs: modelRetention.Milliseconds(),
-			SegmentMs: math.MaxInt64, SegmentIndexBytes: 10240, MaxMessageBytes: 1 << 20, CompressionType: "producer", TimestampBeforeMaxMs: math.MaxInt64,
-			TimestampAfterMaxMs: math.MaxInt64, FlushMessages: math.MaxInt64, FlushMs: math.MaxInt64, RetentionMs: -1, RetentionBytes: -1,
-			FileDeleteDelayMs: 60_000, MaxCompactionLagMs: math.MaxInt64, ProducerExpirationMs: math.MaxInt64, TxnVerificationStrict: true})
+			sequence: map[int64]int32{}, last: map[int64]record.Batch{}, covered: map[int64]time.Time{},
+			horizon: map[int64]time.Time{}}
+		m.x = newTester(rt, Config{Cleanup: CleanupCompact, SegmentBytes: 600, IndexIntervalBytes: 200,
+			DeleteRetentionMs: modelRetention.Milliseconds(),
+			SegmentMs:         math.MaxInt64, SegmentIndexBytes: 10240, MaxMessageBytes: 1 << 20,
+			CompressionType:      "producer",
+			TimestampBeforeMaxMs: math.MaxInt64,
+			TimestampAfterMaxMs:  math.MaxInt64, FlushMessages: math.MaxInt64, FlushMs: math.MaxInt64, RetentionMs: -1,
+			RetentionBytes:    -1,
+			FileDeleteDelayMs: 60_000, MaxCompactionLagMs: math.MaxInt64, ProducerExpirationMs: math.MaxInt64,
+			TxnVerificationStrict: true})
 		m.f = m.x.onFault()
 		m.x.open(recoverFrom(0))
 		pids := func() int64 { return rapid.Int64Range(1, 3).Draw(rt, "pid") }
@@ -381,7 +398,8 @@ func TestS070_compaction_property(t *testing.T) {
 			"pass":    func(*rapid.T) { m.pass() },
 			"restart": func(*rapid.T) { m.restart() },
 			"time": func(*rapid.T) {
-				m.x.now = m.x.now.Add(rapid.SampledFrom([]time.Duration{1, 300, 1000}).Draw(rt, "ms") * time.Millisecond)
+				m.x.now = m.x.now.Add(rapid.SampledFrom([]time.Duration{1, 300, 1000}).Draw(rt,
+					"ms") * time.Millisecond)
 			},
 			"epoch": func(*rapid.T) { m.epoch++ },
 		})

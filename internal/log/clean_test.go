@@ -173,7 +173,8 @@ func TestS066_example(t *testing.T) {
 
 	x.now = time.UnixMilli(10000)
 	x.mustPass()
-	wantBatches(t, x, "pass 1", "4-4 4:k2=- until 11000", "5-5 5:k1=e", "6-6 empty", "7-7 ABORT", "8-8 8:k3=g", "9-9 9:k5=h",
+	wantBatches(t, x, "pass 1", "4-4 4:k2=- until 11000", "5-5 5:k1=e", "6-6 empty", "7-7 ABORT", "8-8 8:k3=g",
+		"9-9 9:k5=h",
 		"10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m")
 	v := x.log.View()
 	b, err := readBatch(v.list.segs[0].file, 0, 1, nil)
@@ -185,10 +186,13 @@ func TestS066_example(t *testing.T) {
 	}
 	for r := range b[:b.Length()].Records(record.Limits{}) {
 		if b.Attributes() != 0x40 || b.BaseTimestamp() != 11000 || r.TimestampDelta != -10860 {
-			t.Errorf("tombstone: attributes %#x, base timestamp %d, delta %d", b.Attributes(), b.BaseTimestamp(), r.TimestampDelta)
+			t.Errorf("tombstone: attributes %#x, base timestamp %d, delta %d", b.Attributes(), b.BaseTimestamp(),
+				r.TimestampDelta)
 		}
 	}
-	if got, want := v.list.segs[0].sealed.txns, []index.TxnEntry{{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8}}; !slices.Equal(got, want) || len(v.list.segs) != 2 {
+	if got, want := v.list.segs[0].sealed.txns, []index.TxnEntry{
+		{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8},
+	}; !slices.Equal(got, want) || len(v.list.segs) != 2 {
 		t.Errorf("%d segments, transactions %v", len(v.list.segs), got)
 	}
 	v.Release()
@@ -198,8 +202,10 @@ func TestS066_example(t *testing.T) {
 
 	// Producer 9 keeps an empty batch and its unchanged marker.
 	emptied := x.batchAt(6)
-	if emptied.Attributes() != 0x10 || emptied.BaseTimestamp() != -1 || emptied.MaxTimestamp() != 160 || emptied.ProducerID() != 9 || emptied.ProducerEpoch() != 0 ||
-		emptied.BaseSequence() != 0 || emptied.LastOffsetDelta() != 0 || emptied.Count() != 0 || emptied.Length() != record.HeaderSize || emptied.VerifyCRC() != nil {
+	if emptied.Attributes() != 0x10 || emptied.BaseTimestamp() != -1 || emptied.MaxTimestamp() != 160 ||
+		emptied.ProducerID() != 9 || emptied.ProducerEpoch() != 0 ||
+		emptied.BaseSequence() != 0 || emptied.LastOffsetDelta() != 0 || emptied.Count() != 0 ||
+		emptied.Length() != record.HeaderSize || emptied.VerifyCRC() != nil {
 		t.Errorf("emptied batch %x", []byte(emptied))
 	}
 	if m := x.batchAt(7); m.Attributes() != 0x30 || m.BaseTimestamp() != 170 {
@@ -228,12 +234,14 @@ func TestS066_example(t *testing.T) {
 	x.log.mu.Unlock()
 	x.now = time.UnixMilli(20000)
 	x.mustPass()
-	wantBatches(t, x, "pass 2", "7-7 ABORT", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m")
+	wantBatches(t, x, "pass 2", "7-7 ABORT", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
+		"12-12 12:k1=m")
 	if got := x.log.cleanedTo.Load(); got != 13 {
 		t.Errorf("checkpoint %d", got)
 	}
 	txns("pass 2", index.TxnEntry{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8})
-	if b := x.batchAt(8); b.Attributes() != 0 || b.ProducerID() != 8 || b.BaseTimestamp() != -1 || b.MaxTimestamp() != 180 || b.Count() != 0 {
+	if b := x.batchAt(8); b.Attributes() != 0 || b.ProducerID() != 8 || b.BaseTimestamp() != -1 ||
+		b.MaxTimestamp() != 180 || b.Count() != 0 {
 		t.Errorf("emptied batch of pid 8: %x", []byte(b))
 	}
 
@@ -241,15 +249,18 @@ func TestS066_example(t *testing.T) {
 	roll()
 	x.now = time.UnixMilli(30000)
 	x.mustPass()
-	wantBatches(t, x, "pass 3", "7-7 ABORT until 31000", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m", "13-13 13:k7=n")
+	wantBatches(t, x, "pass 3", "7-7 ABORT until 31000", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
+		"12-12 12:k1=m", "13-13 13:k7=n")
 	txns("pass 3")
 	m := x.batchAt(7)
 	for r := range m.Records(record.Limits{}) {
-		if m.Attributes() != 0x70 || m.BaseTimestamp() != 31000 || m.MaxTimestamp() != 170 || r.TimestampDelta != -30830 || m.ProducerID() != 9 || m.BaseSequence() != -1 {
+		if m.Attributes() != 0x70 || m.BaseTimestamp() != 31000 || m.MaxTimestamp() != 170 ||
+			r.TimestampDelta != -30830 || m.ProducerID() != 9 || m.BaseSequence() != -1 {
 			t.Errorf("marker with a horizon: %x", []byte(m))
 		}
 	}
-	if marker, ok, err := record.ParseEndTxnMarker(m); err != nil || !ok || marker != (record.EndTxnMarker{ProducerID: 9}) {
+	if marker, ok, err := record.ParseEndTxnMarker(m); err != nil || !ok ||
+		marker != (record.EndTxnMarker{ProducerID: 9}) {
 		t.Errorf("marker with a horizon: %+v, %t, %v", marker, ok, err)
 	}
 
@@ -257,11 +268,13 @@ func TestS066_example(t *testing.T) {
 	roll()
 	x.now = time.UnixMilli(31000)
 	x.mustPass()
-	wantBatches(t, x, "pass 4", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m", "13-13 13:k7=n", "14-14 14:k8=o")
+	wantBatches(t, x, "pass 4", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m",
+		"13-13 13:k7=n", "14-14 14:k8=o")
 	// A retry of the emptied batch is still a duplicate, also after a restart that has no snapshot.
 	retry := func(when string) {
 		t.Helper()
-		info, err := x.try(keyed(180, record.BuilderOptions{Producer: producerOptions(8, 0)}, kv{"k3", "g"}), 0, AppendOptions{})
+		info, err := x.try(keyed(180, record.BuilderOptions{Producer: producerOptions(8, 0)}, kv{"k3", "g"}), 0,
+			AppendOptions{})
 		if err != nil || !info.Duplicate || info.BaseOffset != 8 {
 			t.Errorf("%s: %+v, %v", when, info, err)
 		}
@@ -293,10 +306,13 @@ func TestS067_cleanable_range(t *testing.T) {
 		overdue      bool
 		want         bool
 	}{
-		{100, 100, 0.5, false, false}, {100, 101, 0.5, false, true}, {0, 1, 0.99, false, true}, {10, 0, 0, false, false}, {900, 100, 0.5, true, true},
+		{100, 100, 0.5, false, false}, {100, 101, 0.5, false, true}, {0, 1, 0.99, false, true},
+		{10, 0, 0, false, false}, {900, 100, 0.5, true, true},
 		{10, 0, 0, true, false}, {0, 0, 0, false, false},
 	} {
-		if got := (Dirtiness{CleanBytes: c.clean, DirtyBytes: c.dirty, Overdue: c.overdue}).Cleanable(c.ratio); got != c.want {
+		if got := (Dirtiness{
+			CleanBytes: c.clean, DirtyBytes: c.dirty, Overdue: c.overdue,
+		}).Cleanable(c.ratio); got != c.want {
 			t.Errorf("%+v: %t", c, got)
 		}
 	}
@@ -387,7 +403,8 @@ func TestS068_map_full(t *testing.T) {
 	make := func() *tester {
 		x := newTester(t, compact(Config{SegmentBytes: 500})).open()
 		for i := range 40 {
-			x.append(keyed(ts0, record.BuilderOptions{}, kv{fmt.Sprint("k", i%7), fmt.Sprint(i)}, kv{fmt.Sprint("k", i%5), fmt.Sprint(i, "b")},
+			x.append(keyed(ts0, record.BuilderOptions{}, kv{fmt.Sprint("k", i%7), fmt.Sprint(i)},
+				kv{fmt.Sprint("k", i%5), fmt.Sprint(i, "b")},
 				kv{fmt.Sprint("l", i%4), "c"}, kv{fmt.Sprint("m", i%3), "d"}))
 		}
 		return x
@@ -504,7 +521,8 @@ func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 	if good.Size() >= bad.Size() {
 		t.Errorf("the good log has %d bytes, the bad one %d", good.Size(), bad.Size())
 	}
-	if info, err := bad.AppendAsLeader(exactlyKeyed(200, ts0, "k"), 0, AppendOptions{}); err != nil || info.BaseOffset != 6 {
+	if info, err := bad.AppendAsLeader(exactlyKeyed(200, ts0, "k"), 0, AppendOptions{}); err != nil ||
+		info.BaseOffset != 6 {
 		t.Errorf("append: %+v, %v", info, err)
 	}
 	v := bad.View()
@@ -530,7 +548,9 @@ func TestB078_markers_are_not_keys(t *testing.T) {
 	odd := []string{"\x00\x00\x00\x00", "\x00\x00\x00\x01"}
 	for i := range 20 {
 		key := string(rune('a' + i%5))
-		x.append(keyed(ts0, record.BuilderOptions{Producer: producerOptions(1, int32(2*i)), Transactional: true}, kv{key, fmt.Sprint(i)}, kv{odd[i%2], fmt.Sprint("odd", i)}))
+		x.append(keyed(ts0, record.BuilderOptions{
+			Producer: producerOptions(1, int32(2*i)), Transactional: true,
+		}, kv{key, fmt.Sprint(i)}, kv{odd[i%2], fmt.Sprint("odd", i)}))
 		commit := i%3 != 0
 		x.end(marker(1, 0, commit, 0))
 		x.log.SetHighWatermark(x.leo())
@@ -638,9 +658,12 @@ func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
 		f := x.onFault()
 		x.open(recoverFrom(0))
 		for i := range 24 {
-			x.append(keyed(ts0, record.BuilderOptions{}, kv{fmt.Sprint("k", i%5), fmt.Sprint(i)}, kv{fmt.Sprint("t", i%3), "-"}))
+			x.append(keyed(ts0, record.BuilderOptions{}, kv{fmt.Sprint("k", i%5), fmt.Sprint(i)},
+				kv{fmt.Sprint("t", i%3), "-"}))
 			if i%8 == 3 {
-				x.append(keyed(ts0, record.BuilderOptions{Producer: producerOptions(int64(i), 0), Transactional: true}, kv{"k1", "aborted"}))
+				x.append(keyed(ts0, record.BuilderOptions{
+					Producer: producerOptions(int64(i), 0), Transactional: true,
+				}, kv{"k1", "aborted"}))
 				x.end(marker(int64(i), 0, false, 0))
 				x.log.SetHighWatermark(x.leo())
 			}
@@ -967,7 +990,8 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 		for i, y := range images {
 			y.open(recoverFrom(end))
 			if got := y.table(); !maps.Equal(got, want) || y.leo() != end {
-				t.Fatalf("operation %d, image %d: %v in a log that ends at %d, want %v and %d", n, i, got, y.leo(), want, end)
+				t.Fatalf("operation %d, image %d: %v in a log that ends at %d, want %v and %d", n, i, got, y.leo(),
+					want, end)
 			}
 			for _, name := range must(fileNames(y.fs, y.dir)) {
 				if strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix) {
@@ -990,7 +1014,8 @@ func TestCompactionPreservesModificationTimes(t *testing.T) {
 	x.now = x.now.Add(time.Second)
 	before := must(x.fs.Stat(x.dir + "/" + logName(0))).ModTime()
 	x.mustPass()
-	if after := must(x.fs.Stat(x.dir + "/" + logName(0))).ModTime(); after.Before(before) || !after.Before(x.now.Add(-time.Second)) {
+	if after := must(x.fs.Stat(x.dir + "/" + logName(0))).ModTime(); after.Before(before) ||
+		!after.Before(x.now.Add(-time.Second)) {
 		t.Errorf("the file is of %v, its parts were of %v and later; now it is %v", after, before, x.now)
 	}
 	if n := must(x.log.Retain(x.now)); n != 0 {
@@ -1074,7 +1099,8 @@ func TestCompactedGapsAreNotLosses(t *testing.T) {
 		}
 		l.SetHighWatermark(info.LastOffset + 1)
 	}
-	if cleaned, err := NewCleaner(b.dirs, DefaultCleanerOptions()).CleanOne(context.Background()); err != nil || !cleaned {
+	if cleaned, err := NewCleaner(b.dirs, DefaultCleanerOptions()).CleanOne(context.Background()); err != nil ||
+		!cleaned {
 		t.Fatalf("cleaned %t, %v", cleaned, err)
 	}
 	v := l.View()
@@ -1103,7 +1129,8 @@ func TestTheDirtiestLogIsCleanedFirst(t *testing.T) {
 	b := newBroker(t, "/d1").start()
 	defer b.stop()
 	for p, batches := range []int{4, 12, 8} { // each log is clean up to its fourth batch
-		l, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: int32(p)}, topicID, compact(Config{SegmentBytes: 300, MinCleanableRatio: 0.01}), "", true)
+		l, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: int32(p)}, topicID,
+			compact(Config{SegmentBytes: 300, MinCleanableRatio: 0.01}), "", true)
 		if err != nil {
 			t.Fatal(err)
 		}

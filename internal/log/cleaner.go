@@ -60,7 +60,10 @@ type Cleaner struct {
 
 // NewCleaner returns an idle cleaner. Call Run or CleanOne to compact.
 func NewCleaner(dirs *Dirs, o CleanerOptions) *Cleaner {
-	return &Cleaner{dirs: dirs, now: dirs.o.Now, sleep: sleepFor, o: o, busy: map[*Log]bool{}, uncleanable: map[*Log]Uncleanable{}, changed: make(chan struct{}, 1)}
+	return &Cleaner{
+		dirs: dirs, now: dirs.o.Now, sleep: sleepFor, o: o, busy: map[*Log]bool{}, uncleanable: map[*Log]Uncleanable{},
+		changed: make(chan struct{}, 1),
+	}
 }
 
 func sleepFor(ctx context.Context, d time.Duration) error {
@@ -159,7 +162,8 @@ func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 		return false, c.failed(ld, err)
 	}
 	o := c.options()
-	r, err := l.clean(d, cleanOptions{now: now, mapBytes: o.DedupeBufferBytes / int64(max(o.Threads, 1)), mapLoad: o.LoadFactor,
+	r, err := l.clean(d, cleanOptions{now: now, mapBytes: o.DedupeBufferBytes / int64(max(o.Threads, 1)),
+		mapLoad:   o.LoadFactor,
 		cancelled: ctx.Done(), throttle: func(bytes int) error { return c.throttle(ctx, bytes) }})
 	var bad *uncleanableError
 	switch {
@@ -203,7 +207,8 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 			continue
 		}
 		if reset {
-			c.dirs.o.Logger.Warn("cleaner checkpoint out of range; cleaning from the log start offset", "topic", l.o.Topic, "partition", l.o.Partition,
+			c.dirs.o.Logger.Warn("cleaner checkpoint out of range; cleaning from the log start offset",
+				"topic", l.o.Topic, "partition", l.o.Partition,
 				"checkpoint", l.cleanedTo.Load(), "logStart", d.FirstDirty)
 			l.cleanedTo.Store(-1)
 		}

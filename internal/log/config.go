@@ -69,7 +69,8 @@ func DefaultConfig() Config {
 		TimestampBeforeMaxMs: math.MaxInt64, TimestampAfterMaxMs: 3600000,
 		FlushMessages: math.MaxInt64, FlushMs: math.MaxInt64,
 		RetentionMs: 604800000, RetentionBytes: -1, FileDeleteDelayMs: 60000, MaxCompactionLagMs: math.MaxInt64,
-		DeleteRetentionMs: 86400000, MinCleanableRatio: 0.5, ProducerExpirationMs: 86400000, MaxProducers: 1000000, TxnVerificationStrict: true,
+		DeleteRetentionMs: 86400000, MinCleanableRatio: 0.5, ProducerExpirationMs: 86400000, MaxProducers: 1000000,
+		TxnVerificationStrict: true,
 	}
 }
 

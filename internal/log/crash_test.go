@@ -70,7 +70,8 @@ func crashAt(t *testing.T, n int, act func(*tester) error, start, durable int64)
 		got := readAll(t, v)
 		for j, b := range got {
 			if v.LogStartOffset < 100 && b.BaseOffset() != v.LogStartOffset+int64(j) {
-				t.Errorf("operation %d image %d: batch %d at offset %d, log starts at %d", n, i, j, b.BaseOffset(), v.LogStartOffset)
+				t.Errorf("operation %d image %d: batch %d at offset %d, log starts at %d", n, i, j, b.BaseOffset(),
+					v.LogStartOffset)
 			}
 		}
 		if v.LogStartOffset > start && v.LogStartOffset != 100 || v.EndOffset < durable {

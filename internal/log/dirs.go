@@ -107,12 +107,14 @@ type logDir struct {
 	offline error // cause of the failure; nil while online
 	// Contents of the checkpoint files.
 	recoveryPoints, logStarts, highWatermarks, cleanedTo map[kafka.TopicPartition]int64
-	pointsComplete                                       bool // a partition missing from recoveryPoints was never flushed
-	clean                                                bool
-	cleanBrokerEpoch                                     int64 // -1 unknown
-	pending                                              []pendingDelete
-	unopened                                             map[kafka.TopicPartition]bool // partitions on disk that failed to open
-	writeMu                                              sync.Mutex                    // serializes checkpoint writes
+	// a partition missing from recoveryPoints was never flushed
+	pointsComplete   bool
+	clean            bool
+	cleanBrokerEpoch int64 // -1 unknown
+	pending          []pendingDelete
+	// partitions on disk that failed to open
+	unopened map[kafka.TopicPartition]bool
+	writeMu  sync.Mutex // serializes checkpoint writes
 	// flushSlots is a semaphore for deferred flushes.
 	flushSlots chan struct{}
 	// requests counts calls of savePositions; saved is the count covered by the last write.
@@ -136,9 +138,13 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	if o.MaxOpenFiles <= 0 {
 		o.MaxOpenFiles = math.MaxInt
 	}
-	d := &Dirs{o: o, logs: map[kafka.TopicPartition]*Log{}, futures: map[kafka.TopicPartition]*Log{}, work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles)}
+	d := &Dirs{
+		o: o, logs: map[kafka.TopicPartition]*Log{}, futures: map[kafka.TopicPartition]*Log{},
+		work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles),
+	}
 	for _, p := range o.Paths {
-		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1, flushSlots: make(chan struct{}, maxFlushes), unopened: map[kafka.TopicPartition]bool{},
+		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1,
+			flushSlots: make(chan struct{}, maxFlushes), unopened: map[kafka.TopicPartition]bool{},
 			space: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
 		d.share(d.dirs[len(d.dirs)-1])
 	}
@@ -419,7 +425,8 @@ func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID 
 	}
 	o := ld.shared
 	o.Dir, o.Topic, o.Partition, o.TopicID, o.Config = dir, tp.Topic, tp.Partition, topicID, c
-	o.RecoveryPoint, o.LogStart, o.HighWatermark, o.CleanedTo = point, get(ld.logStarts), get(ld.highWatermarks), get(ld.cleanedTo)
+	o.RecoveryPoint, o.LogStart, o.HighWatermark, o.CleanedTo =
+		point, get(ld.logStarts), get(ld.highWatermarks), get(ld.cleanedTo)
 	o.Clean = ld.clean
 	return o
 }
@@ -498,13 +505,16 @@ func (p *Place) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNe
 	return l, err
 }
 
-func (p *Place) create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool) (l *Log, created bool, err error) {
+func (p *Place) create(
+	tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool,
+) (l *Log, created bool, err error) {
 	d, ld := p.d, p.ld
 	if l, ok := d.Log(tp.Topic, tp.Partition); ok {
 		return l, false, l.Err()
 	}
 	if off := d.Offline(); len(off) > 0 && !isNew {
-		return nil, false, &StorageError{Dir: off[0], Op: "create " + tp.String(), Err: errors.New("the partition may exist in this offline directory"),
+		return nil, false, &StorageError{Dir: off[0], Op: "create " + tp.String(),
+			Err:     errors.New("the partition may exist in this offline directory"),
 			Offline: true}
 	}
 	if p.err != nil {
@@ -521,7 +531,9 @@ func (p *Place) create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNe
 		ld.unopened[tp] = true // preserve its checkpoints until it is open
 		ld.mu.Unlock()
 		if _, unreadable := ReadPartitionMetadata(d.o.FS, dir); diskFailed(unreadable) {
-			return nil, false, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true})
+			return nil, false, d.reportOpen(ld, &StorageError{
+				Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true,
+			})
 		} else if unreadable != nil {
 			if err := checkUnidentified(d.o.FS, dir, topicID, unreadable); err != nil {
 				return nil, false, d.reportOpen(ld, err)
@@ -591,8 +603,9 @@ func (d *Dirs) choose(path string) (*logDir, error) {
 		if ld.failure() != nil {
 			continue
 		}
-		if best == nil || cmp.Or(compareBool(ld.cordoned.Load(), best.cordoned.Load()), compareBool(ld.full.Load(), best.full.Load()),
-			cmp.Compare(ld.count.Load(), best.count.Load())) < 0 {
+		if best == nil ||
+			cmp.Or(compareBool(ld.cordoned.Load(), best.cordoned.Load()), compareBool(ld.full.Load(), best.full.Load()),
+				cmp.Compare(ld.count.Load(), best.count.Load())) < 0 {
 			best = ld
 		}
 	}

@@ -119,7 +119,9 @@ func (d *Dirs) writePositions(ld *logDir) error {
 
 // saveCheckpoint rewrites one checkpoint file if it has changed. Unopened and failed partitions keep their entries;
 // deleted ones are dropped. The caller holds writeMu.
-func (d *Dirs) saveCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPartition]int64, value func(*Log) (int64, bool)) error {
+func (d *Dirs) saveCheckpoint(
+	ld *logDir, name string, saved *map[kafka.TopicPartition]int64, value func(*Log) (int64, bool),
+) error {
 	d.mu.Lock()
 	loaded := d.loaded
 	d.mu.Unlock()
@@ -151,7 +153,9 @@ func (d *Dirs) saveCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPar
 	return d.writeCheckpoint(ld, name, saved, next)
 }
 
-func (d *Dirs) writeCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPartition]int64, next map[kafka.TopicPartition]int64) error {
+func (d *Dirs) writeCheckpoint(
+	ld *logDir, name string, saved *map[kafka.TopicPartition]int64, next map[kafka.TopicPartition]int64,
+) error {
 	ld.mu.Lock()
 	same := maps.Equal(*saved, next)
 	ld.mu.Unlock()

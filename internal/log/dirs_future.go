@@ -93,7 +93,9 @@ func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (
 			l.abandon()
 		}
 		_ = d.o.FS.RemoveAll(dir)
-		return nil, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create future log of " + tp.String(), Err: err, Offline: !IsFull(err)})
+		return nil, d.reportOpen(ld, &StorageError{
+			Dir: ld.path, Op: "create future log of " + tp.String(), Err: err, Offline: !IsFull(err),
+		})
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -221,7 +223,8 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	old.abandon()
 	d.deleteLater(from, away, saturate.Millis(l.Config().FileDeleteDelayMs))
 	if err := d.unmark(l.Dir()); err != nil {
-		d.o.Logger.Warn("failed to remove future log marker; will retry at the next move or restart", "dir", l.Dir(), "cause", err)
+		d.o.Logger.Warn("failed to remove future log marker; will retry at the next move or restart", "dir", l.Dir(),
+			"cause", err)
 	}
 	return nil
 }
@@ -358,7 +361,8 @@ func (d *Dirs) resolvePromotions(names map[*logDir][]string) {
 				to = filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
 			}
 			// If the current log may be in an offline directory, the marked log reverts to a future log.
-			d.o.Logger.Warn("rolling back interrupted promotion of future log", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "to", to)
+			d.o.Logger.Warn("rolling back interrupted promotion of future log", "topic", tp.Topic,
+				"partition", tp.Partition, "dir", path, "to", to)
 			if err := d.o.FS.Rename(path, to); err != nil {
 				d.MarkOffline(ld.path, err)
 				continue
@@ -374,14 +378,17 @@ func (d *Dirs) resolvePromotions(names map[*logDir][]string) {
 }
 
 // loadFuture opens a future log found at startup.
-func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judge func(kafka.TopicPartition, [16]byte) Verdict) error {
+func (d *Dirs) loadFuture(
+	ld *logDir, tp kafka.TopicPartition, path string, judge func(kafka.TopicPartition, [16]byte) Verdict,
+) error {
 	id, err := ReadPartitionMetadata(d.o.FS, path)
 	var v Verdict
 	if err == nil {
 		v = judge(tp, id)
 	}
 	if !v.Keep {
-		d.o.Logger.Info("deleting future log: partition is no longer on this broker", "topic", tp.Topic, "partition", tp.Partition, "dir", path)
+		d.o.Logger.Info("deleting future log: partition is no longer on this broker", "topic", tp.Topic,
+			"partition", tp.Partition, "dir", path)
 		d.deleteLater(ld, path, 0)
 		return nil
 	}
@@ -392,7 +399,8 @@ func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judg
 	o.identified = true
 	l, err := Open(o)
 	if err != nil {
-		d.o.Logger.Warn("failed to open future log; deleting it, request the move again", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "cause", err)
+		d.o.Logger.Warn("failed to open future log; deleting it, request the move again", "topic", tp.Topic,
+			"partition", tp.Partition, "dir", path, "cause", err)
 		d.deleteLater(ld, path, 0)
 		return nil
 	}
@@ -429,7 +437,8 @@ func (d *Dirs) matchFutures() {
 		old, ok := d.Log(l.Topic(), l.Partition())
 		switch {
 		case !ok:
-			d.o.Logger.Warn("ignoring future log: current log not found", "topic", l.Topic(), "partition", l.Partition(), "dir", l.Dir())
+			d.o.Logger.Warn("ignoring future log: current log not found", "topic", l.Topic(),
+				"partition", l.Partition(), "dir", l.Dir())
 			d.mu.Lock()
 			delete(d.futures, l.tp())
 			d.orphans = append(d.orphans, l)

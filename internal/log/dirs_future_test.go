@@ -37,7 +37,8 @@ func TestRetriesAreRecognisedAfterAMove(t *testing.T) {
 	}
 	l = b.move(l, "/d2")
 	for seq := range int32(producer.RememberedBatches) {
-		if info, err := l.AppendAsLeader(idempotent(7, 0, seq, 1, false), 0, AppendOptions{}); err != nil || !info.Duplicate || info.BaseOffset != int64(seq) {
+		if info, err := l.AppendAsLeader(idempotent(7, 0, seq, 1, false), 0, AppendOptions{}); err != nil ||
+			!info.Duplicate || info.BaseOffset != int64(seq) {
 			t.Errorf("sequence %d: duplicate %t at %d, %v", seq, info.Duplicate, info.BaseOffset, err)
 		}
 	}

@@ -47,7 +47,8 @@ func parseDirName(name string) (tp kafka.TopicPartition, suffix string, ok bool)
 	if m := suffixed.FindStringSubmatch(name); m != nil {
 		topic, number, suffix = m[1], m[2], "-"+m[4]
 	} else {
-		if strings.HasSuffix(name, deleteSuffix) || strings.HasSuffix(name, straySuffix) || strings.HasSuffix(name, futureSuffix) {
+		if strings.HasSuffix(name, deleteSuffix) || strings.HasSuffix(name, straySuffix) ||
+			strings.HasSuffix(name, futureSuffix) {
 			return tp, "", false
 		}
 		i := strings.LastIndexByte(name, '-')
@@ -79,7 +80,9 @@ var notLogs = map[string]bool{"remote-log-index-cache": true, "__cluster_metadat
 //
 // Logs that cannot be opened are returned in failed; an I/O error also takes the directory offline. A partition found
 // in two directories is a fatal error.
-func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, topicID [16]byte) Verdict) (failed map[kafka.TopicPartition]error, err error) {
+func (d *Dirs) Load(
+	ctx context.Context, judge func(tp kafka.TopicPartition, topicID [16]byte) Verdict,
+) (failed map[kafka.TopicPartition]error, err error) {
 	failed = map[kafka.TopicPartition]error{}
 	start := d.o.Now()
 	d.loading.began.Store(start.UnixNano())
@@ -155,7 +158,8 @@ func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, top
 	loaded := len(d.logs)
 	d.mu.Unlock()
 	if loaded+len(failed) > 0 {
-		d.o.Logger.Info("logs loaded", "logs", loaded, "failed", len(failed), "cleanStop", clean, "took", d.o.Now().Sub(start).Round(time.Microsecond).String())
+		d.o.Logger.Info("logs loaded", "logs", loaded, "failed", len(failed), "cleanStop", clean,
+			"took", d.o.Now().Sub(start).Round(time.Microsecond).String())
 	}
 	return failed, fatal
 }
@@ -167,7 +171,9 @@ func (e *duplicateDirError) Error() string {
 	return fmt.Sprintf("the same partition is in %s and in %s", e.first, e.second)
 }
 
-func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition, [16]byte) Verdict) (kafka.TopicPartition, error) {
+func (d *Dirs) loadDir(
+	ld *logDir, name string, judge func(kafka.TopicPartition, [16]byte) Verdict,
+) (kafka.TopicPartition, error) {
 	tp, suffix, ok := parseDirName(name)
 	path := filepath.Join(ld.path, name)
 	switch {
@@ -190,7 +196,9 @@ func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition,
 		ld.mu.Lock()
 		ld.unopened[tp] = true
 		ld.mu.Unlock()
-		return tp, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true})
+		return tp, d.reportOpen(ld, &StorageError{
+			Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true,
+		})
 	}
 	if unreadable != nil {
 		id = [16]byte{} // unknown topic ID
@@ -254,7 +262,8 @@ const defaultDeleteDelay = 60 * time.Second
 // stray renames a partition directory that is not assigned to this broker. Strays are never deleted automatically.
 func (d *Dirs) stray(ld *logDir, tp kafka.TopicPartition, path, reason string) error {
 	to := filepath.Join(ld.path, suffixedName(tp, straySuffix))
-	d.o.Logger.Warn("stray partition directory renamed", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "to", to,
+	d.o.Logger.Warn("stray partition directory renamed", "topic", tp.Topic, "partition", tp.Partition, "dir", path,
+		"to", to,
 		"cause", reason)
 	if err := d.o.FS.Rename(path, to); err != nil {
 		return &StorageError{Dir: ld.path, Op: "rename stray " + tp.String(), Err: err, Offline: true}

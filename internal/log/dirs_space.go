@@ -59,7 +59,8 @@ func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
 		ld.full.Store(level == diskspace.Reserve)
 		short = short || level >= diskspace.SoftLimit
 		// Compare with the last reported level, since an append may have changed the level between samples.
-		if changed := level != ld.reportedLevel; changed || level != diskspace.Plenty && now.Sub(ld.reportedAt) >= diskWarningInterval {
+		if changed := level != ld.reportedLevel; changed ||
+			level != diskspace.Plenty && now.Sub(ld.reportedAt) >= diskWarningInterval {
 			d.reportDiskSpace(ld, ld.reportedLevel, level)
 			ld.reportedLevel, ld.reportedAt = level, now
 		}
@@ -171,7 +172,9 @@ func (d *Dirs) ReleaseBallast(path string) bool {
 
 // releaseAtStart shrinks the reserve file so that the broker can start on a full disk.
 func (d *Dirs) releaseAtStart(ld *logDir) {
-	if _, usable, err := d.o.FS.Usage(ld.path); err == nil && usable < diskspace.BallastSlice && diskspace.ReleaseBallast(d.o.FS, ld.path) {
-		d.o.Logger.Warn("disk full; released part of the reserve file to allow startup", "dir", ld.path, "usableBytes", usable)
+	if _, usable, err := d.o.FS.Usage(ld.path); err == nil && usable < diskspace.BallastSlice &&
+		diskspace.ReleaseBallast(d.o.FS, ld.path) {
+		d.o.Logger.Warn("disk full; released part of the reserve file to allow startup", "dir", ld.path,
+			"usableBytes", usable)
 	}
 }

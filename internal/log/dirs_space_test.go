@@ -110,7 +110,8 @@ func TestE072_reserve_rejects_only_clients(t *testing.T) {
 	}
 	fault.SetUsage("/a", 1<<30, 14000) // above the hysteresis margin, but too little for the rejected write
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
-	if status := d.DiskSpace(); len(status) != 2 || status[0].Level != diskspace.Reserve || status[0].Rejected != 2 || status[1].Level != diskspace.Plenty {
+	if status := d.DiskSpace(); len(status) != 2 || status[0].Level != diskspace.Reserve || status[0].Rejected != 2 ||
+		status[1].Level != diskspace.Plenty {
 		t.Errorf("%+v", status)
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
@@ -221,7 +222,8 @@ func TestGrowingTopicsAreReported(t *testing.T) {
 		d.CheckDiskSpace(x.now)
 	}
 	reported := x.out.String()
-	if n := strings.Count(reported, "log directory is full"); n != 1 || !strings.Contains(reported, "growing=\"[fast slow]\"") {
+	if n := strings.Count(reported, "log directory is full"); n != 1 ||
+		!strings.Contains(reported, "growing=\"[fast slow]\"") {
 		t.Errorf("%d lines:\n%s", n, reported)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {

@@ -141,7 +141,8 @@ func TestS026_checkpoints(t *testing.T) {
 	if got := b.file("/d/log-start-offset-checkpoint"); got != "0\n1\nt 0 3\n" {
 		t.Errorf("log starts %q", got)
 	}
-	if c := b.mem.CrashClone(vfs.LoseUnsynced, 0); string(must(vfs.ReadFile(c, "/d/log-start-offset-checkpoint"))) != "0\n1\nt 0 3\n" {
+	if c := b.mem.CrashClone(vfs.LoseUnsynced,
+		0); string(must(vfs.ReadFile(c, "/d/log-start-offset-checkpoint"))) != "0\n1\nt 0 3\n" {
 		t.Error("the log start is not durable")
 	}
 	b.stop()
@@ -173,7 +174,11 @@ func TestS026_checkpoints(t *testing.T) {
 // Opening a locked directory fails with an error naming the lock file, and does not affect the owner.
 func TestS027_lock(t *testing.T) {
 	t.Parallel()
-	for name, b := range map[string]*broker{"mem": newBroker(t, "/d"), "os": {t: t, mem: vfs.NewMem(), fs: vfs.OS(), paths: []string{t.TempDir()}, now: time.UnixMilli(ts0)}} {
+	for name, b := range map[string]*broker{
+		"mem": newBroker(t, "/d"), "os": {
+			t: t, mem: vfs.NewMem(), fs: vfs.OS(), paths: []string{t.TempDir()}, now: time.UnixMilli(ts0),
+		},
+	} {
 		b.start()
 		b.create("t", 0, Config{})
 		_, err := OpenDirs(b.options())
@@ -208,7 +213,8 @@ func TestS028_delete(t *testing.T) {
 		return out
 	}
 	deleted := names()[2]
-	if tp, suffix, ok := parseDirName(deleted); len(deleted) > 255 || !ok || suffix != "-delete" || !strings.HasPrefix(long, tp.Topic) {
+	if tp, suffix, ok := parseDirName(deleted); len(deleted) > 255 || !ok || suffix != "-delete" ||
+		!strings.HasPrefix(long, tp.Topic) {
 		t.Errorf("%d bytes: %s", len(deleted), deleted)
 	}
 	b.dirs.Housekeep(b.now.Add(59 * time.Second))
@@ -250,7 +256,8 @@ func TestS041_roll_raises_the_recovery_point(t *testing.T) {
 	if err := b.dirs.CheckpointPositions(); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := b.file("/d/"+RecoveryPointCheckpoint), fmt.Sprintf("0\n1\nt 0 %d\n", l.RecoveryPoint()); got != want {
+	if got, want := b.file("/d/"+RecoveryPointCheckpoint),
+		fmt.Sprintf("0\n1\nt 0 %d\n", l.RecoveryPoint()); got != want {
 		t.Errorf("recovery points %q, want %q", got, want)
 	}
 	b.stop()
@@ -264,7 +271,9 @@ func TestS060_damaged_checkpoints(t *testing.T) {
 		b.create("t", 0, Config{})
 		b.produce("t", 0, 7)
 		b.stop()
-		for _, n := range []string{RecoveryPointCheckpoint, LogStartCheckpoint, HighWatermarkCheckpoint, CleanerCheckpoint} {
+		for _, n := range []string{
+			RecoveryPointCheckpoint, LogStartCheckpoint, HighWatermarkCheckpoint, CleanerCheckpoint,
+		} {
 			if err := vfs.WriteFileAtomic(b.fs, "/d/"+n, []byte(content)); err != nil {
 				t.Fatal(err)
 			}
@@ -301,7 +310,8 @@ func TestS061_marker(t *testing.T) {
 		scanned bool
 		epoch   int64
 	}
-	for _, c := range []start{{removed: true, scanned: true, epoch: -1}, {content: "", epoch: -1}, {content: "{}", epoch: -1}, {content: `{"version":0}`, epoch: -1},
+	for _, c := range []start{{removed: true, scanned: true, epoch: -1}, {content: "", epoch: -1},
+		{content: "{}", epoch: -1}, {content: `{"version":0}`, epoch: -1},
 		{content: "rubbish", epoch: -1}, {content: `{"version":0,"brokerEpoch":9}`, epoch: 9}} {
 		b := newBroker(t, "/d").start()
 		b.create("t", 0, Config{SegmentBytes: 350})
@@ -350,7 +360,9 @@ func TestS062_strays(t *testing.T) {
 	b.create("u", 0, Config{})
 	b.produce("t", 0, 3)
 	b.stop()
-	for _, n := range []string{"/d/nodash", "/d/x-y", "/d/z-1-delete", "/d/remote-log-index-cache", "/d/__cluster_metadata-0"} {
+	for _, n := range []string{
+		"/d/nodash", "/d/x-y", "/d/z-1-delete", "/d/remote-log-index-cache", "/d/__cluster_metadata-0",
+	} {
 		if err := b.fs.MkdirAll(n, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -413,7 +425,8 @@ func TestS064_directory_fails(t *testing.T) {
 		t.Fatalf("offline are %s, %v", got, b.dirs.Offline())
 	}
 	b.produce("t", 1, 1)
-	if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 2}, topicID, Config{}, "", false); !errors.As(err, &se) {
+	if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 2}, topicID, Config{}, "",
+		false); !errors.As(err, &se) {
 		t.Errorf("a partition that may be in the failed directory: %v", err)
 	}
 	if l := b.create("t", 3, Config{}); l.logDir != dirB {
@@ -490,7 +503,9 @@ func TestRecreatedTopicIgnoresOldCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.dirs = d
-	if _, err := d.Load(context.Background(), func(kafka.TopicPartition, [16]byte) Verdict { return Verdict{Reason: "deleted"} }); err != nil {
+	if _, err := d.Load(context.Background(), func(kafka.TopicPartition, [16]byte) Verdict {
+		return Verdict{Reason: "deleted"}
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, [16]byte{8}, Config{}, "", true); err != nil {
@@ -525,7 +540,8 @@ func TestConcurrentLogStartsAreDurable(t *testing.T) {
 			if err := l.AdvanceLogStart(2, "DeleteRecords"); err != nil {
 				t.Error(err)
 			}
-			m, err := parseCheckpoint(must(vfs.ReadFile(b.mem.CrashClone(vfs.LoseUnsynced, 0), "/d/"+LogStartCheckpoint)))
+			m, err := parseCheckpoint(must(vfs.ReadFile(b.mem.CrashClone(vfs.LoseUnsynced, 0),
+				"/d/"+LogStartCheckpoint)))
 			if err != nil || m[kafka.TopicPartition{Topic: "t", Partition: p}] != 2 {
 				t.Errorf("partition %d: %v %v", p, m[kafka.TopicPartition{Topic: "t", Partition: p}], err)
 			}
@@ -615,7 +631,8 @@ func TestNewLogsAreSpreadOverDirectories(t *testing.T) {
 	var all sync.WaitGroup
 	for p := range int32(12) {
 		all.Go(func() {
-			if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: p}, [16]byte{1}, DefaultConfig(), "", true); err != nil {
+			if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: p}, [16]byte{1}, DefaultConfig(), "",
+				true); err != nil {
 				t.Error(err)
 			}
 		})
@@ -638,7 +655,8 @@ func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 	defer b.stop()
 	place := func(p int32) string {
 		t.Helper()
-		if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: p}, topicID, DefaultConfig(), "", true); err != nil {
+		if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: p}, topicID, DefaultConfig(), "",
+			true); err != nil {
 			t.Fatal(err)
 		}
 		dir, _ := b.dirs.DirOf(kafka.TopicPartition{Topic: "t", Partition: p})

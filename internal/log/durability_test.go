@@ -417,8 +417,10 @@ func TestLogStartIsCheckpointedBeforeTheRecoveryPoint(t *testing.T) {
 		operations++
 		for _, loss := range []vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced} {
 			image := b.mem.CrashClone(loss, 0)
-			if point, start := read(image, RecoveryPointCheckpoint), read(image, LogStartCheckpoint); point >= 7 && start < 7 {
-				t.Errorf("at operation %d the recovery point on record is %d, the log start %d", operations, point, start)
+			if point, start := read(image, RecoveryPointCheckpoint), read(image, LogStartCheckpoint); point >= 7 &&
+				start < 7 {
+				t.Errorf("at operation %d the recovery point on record is %d, the log start %d", operations, point,
+					start)
 			}
 		}
 	}})
@@ -426,8 +428,10 @@ func TestLogStartIsCheckpointedBeforeTheRecoveryPoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Clear()
-	if l.RecoveryPoint() < 7 || operations < 6 || read(b.mem, RecoveryPointCheckpoint) != 7 || read(b.mem, LogStartCheckpoint) != 7 {
-		t.Errorf("recovery point %d, on record %d, log start on record %d, after %d operations", l.RecoveryPoint(), read(b.mem, RecoveryPointCheckpoint), read(b.mem, LogStartCheckpoint), operations)
+	if l.RecoveryPoint() < 7 || operations < 6 || read(b.mem, RecoveryPointCheckpoint) != 7 ||
+		read(b.mem, LogStartCheckpoint) != 7 {
+		t.Errorf("recovery point %d, on record %d, log start on record %d, after %d operations", l.RecoveryPoint(),
+			read(b.mem, RecoveryPointCheckpoint), read(b.mem, LogStartCheckpoint), operations)
 	}
 	b.stop()
 }
@@ -461,7 +465,8 @@ func TestUnsyncedTruncationIsSyncedBeforeAnAppend(t *testing.T) {
 				v := y.log.View()
 				for _, b := range readAll(t, v) {
 					if b.ProducerID() == 666 {
-						t.Errorf("killed at operation %d, seed %d: the dead batch is back at %d", n, seed, b.BaseOffset())
+						t.Errorf("killed at operation %d, seed %d: the dead batch is back at %d", n, seed,
+							b.BaseOffset())
 					}
 				}
 				v.Release()

@@ -29,8 +29,10 @@ const (
 )
 
 // eventNames are also the label values of stele_log_events_total, with underscores for spaces.
-var eventNames = [...]string{"log truncated", "log fully truncated", "log start moved", "log recovered", "log file rebuilt",
-	"segment rolled", "segments deleted", "append rolled back", "log directory failed", "segment held by a future timestamp", "log cleaned", "log lost", "log not cleanable"}
+var eventNames = [...]string{"log truncated", "log fully truncated", "log start moved", "log recovered",
+	"log file rebuilt",
+	"segment rolled", "segments deleted", "append rolled back", "log directory failed",
+	"segment held by a future timestamp", "log cleaned", "log lost", "log not cleanable"}
 
 func (k EventKind) String() string { return eventNames[k] }
 

@@ -49,7 +49,10 @@ func TestS022_index_interval(t *testing.T) {
 		t.Errorf("index %s, want %s", got, want)
 	}
 	entries, err := index.ParseTimeIndex(x.file("00000000000000000000.timeindex"))
-	if err != nil || fmt.Sprint(entries) != fmt.Sprint([]index.TimeEntry{{Timestamp: ts0 + 5, RelativeOffset: 5}, {Timestamp: ts0 + 10, RelativeOffset: 10}, {Timestamp: ts0 + 15, RelativeOffset: 15}}) {
+	if err != nil || fmt.Sprint(entries) != fmt.Sprint([]index.TimeEntry{
+		{Timestamp: ts0 + 5, RelativeOffset: 5}, {Timestamp: ts0 + 10, RelativeOffset: 10},
+		{Timestamp: ts0 + 15, RelativeOffset: 15},
+	}) {
 		t.Errorf("time index %v, %v", entries, err)
 	}
 }
@@ -76,7 +79,9 @@ func TestS024_producer_snapshot(t *testing.T) {
 	p.Appended(idempotent(4000, 5, 0, 2, false), 0)
 	st := p.ByID[4000]
 	st.Count = 0
-	st.Remember(producer.BatchMetadata{FirstSequence: 8, LastSequence: 9, OffsetDelta: 1, LastOffset: 105, Timestamp: ts0 + 5})
+	st.Remember(producer.BatchMetadata{
+		FirstSequence: 8, LastSequence: 9, OffsetDelta: 1, LastOffset: 105, Timestamp: ts0 + 5,
+	})
 	st.CoordinatorEpoch, st.LastTimestamp = 3, ts0+5
 	p.Appended(idempotent(4001, 0, 0, 1, true), 0)
 	st = p.ByID[4001]
@@ -97,7 +102,10 @@ func TestS024_producer_snapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m, ok := back.ByID[4000].LastBatch(); !ok || m != (producer.BatchMetadata{FirstSequence: 0, LastSequence: 9, OffsetDelta: 9, LastOffset: 109, Timestamp: ts0 + 9}) {
+	if m, ok := back.ByID[4000].LastBatch(); !ok ||
+		m != (producer.BatchMetadata{
+			FirstSequence: 0, LastSequence: 9, OffsetDelta: 9, LastOffset: 109, Timestamp: ts0 + 9,
+		}) {
 		t.Errorf("last batch %+v", m)
 	}
 }

@@ -224,7 +224,8 @@ func (l *Log) queueSync() {
 func (l *Log) FlushDue(now time.Time) error {
 	c := l.config.Load()
 	l.mu.Lock()
-	due := now.Sub(l.lastFlush).Milliseconds() >= c.FlushMs && l.leo > l.recoveryPoint.Load() && l.failed == nil && !l.closed
+	due := now.Sub(l.lastFlush).Milliseconds() >= c.FlushMs && l.leo > l.recoveryPoint.Load() && l.failed == nil &&
+		!l.closed
 	l.mu.Unlock()
 	if !due {
 		return nil
@@ -258,7 +259,8 @@ func (l *Log) closesAsIs() bool {
 		return true
 	}
 	// An empty new log was made durable when it was created.
-	return l.leo == 0 && len(l.list.segs) == 1 && l.loaded.list == nil && l.truncations == 0 && len(l.producers.ByID) == 0
+	return l.leo == 0 && len(l.list.segs) == 1 && l.loaded.list == nil && l.truncations == 0 &&
+		len(l.producers.ByID) == 0
 }
 
 func (l *Log) closeClean() error {
@@ -303,7 +305,8 @@ func (l *Log) closeFiles() {
 	l.closed = true
 	l.countProducers(0)
 	none := &View{LogStartOffset: l.logStart, LocalLogStartOffset: l.logStart, EndOffset: l.leo, HighWatermark: l.hw,
-		AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, dir: l.o.Dir, list: newSegmentList(nil), closed: true,
+		AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, dir: l.o.Dir, list: newSegmentList(nil),
+		closed:    true,
 		firstBase: l.list.segs[0].base}
 	none.refs.Store(1)
 	if old := l.cur.Swap(none); old != nil {

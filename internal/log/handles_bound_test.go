@@ -63,7 +63,8 @@ func TestManyLogsShareFewHandles(t *testing.T) {
 		}
 	}
 	check("while running")
-	if s := b.dirs.Handles(); s.Limit != limit || s.Open > limit || s.Closed == 0 || s.Opened-s.Closed != int64(s.Open) {
+	if s := b.dirs.Handles(); s.Limit != limit || s.Open > limit || s.Closed == 0 ||
+		s.Opened-s.Closed != int64(s.Open) {
 		t.Errorf("%+v", s)
 	}
 	b.stop()

@@ -54,7 +54,8 @@ func newTester(t failer, cfg Config) *tester {
 
 func (x *tester) options() Options {
 	return Options{FS: x.fs, Dir: x.dir, Topic: "t", Config: x.cfg, RecoveryPoint: -1, LogStart: -1, HighWatermark: -1,
-		Now: func() time.Time { return x.now }, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)), TopicID: x.topic,
+		Now: func() time.Time { return x.now }, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+		TopicID: x.topic,
 		OnEvent: func(e Event) {
 			x.mu.Lock()
 			defer x.mu.Unlock()
@@ -142,7 +143,9 @@ func exactly(size int, ts int64) record.Batch {
 
 // idempotent returns a batch of n records from producer pid.
 func idempotent(pid int64, e int16, seq int32, n int, txn bool) record.Batch {
-	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: pid, Epoch: e, BaseSequence: seq}, Transactional: txn})
+	b := record.NewBuilder(record.BuilderOptions{
+		Producer: &record.Producer{ID: pid, Epoch: e, BaseSequence: seq}, Transactional: txn,
+	})
 	for i := range n {
 		if err := b.Append(ts0+int64(i), nil, []byte(fmt.Sprint(seq)), nil); err != nil {
 			panic(err)
@@ -152,7 +155,9 @@ func idempotent(pid int64, e int16, seq int32, n int, txn bool) record.Batch {
 }
 
 func marker(pid int64, e int16, commit bool, coordinatorEpoch int32) record.Batch {
-	return record.NewEndTxnBatch(record.EndTxnMarker{Commit: commit, ProducerID: pid, ProducerEpoch: e, CoordinatorEpoch: coordinatorEpoch}, ts0)
+	return record.NewEndTxnBatch(record.EndTxnMarker{
+		Commit: commit, ProducerID: pid, ProducerEpoch: e, CoordinatorEpoch: coordinatorEpoch,
+	}, ts0)
 }
 
 // append appends b as the leader of epoch 0 and moves the high watermark to the end.
@@ -260,7 +265,8 @@ func readAll(t failer, v *View) []record.Batch {
 				t.Fatalf("batch after %d: %v", last, err)
 			}
 			if b.BaseOffset() <= last || b.PartitionLeaderEpoch() < lastEpoch {
-				t.Fatalf("batch %d epoch %d after %d epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(), last, lastEpoch)
+				t.Fatalf("batch %d epoch %d after %d epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(), last,
+					lastEpoch)
 			}
 			last, lastEpoch = b.LastOffset(), b.PartitionLeaderEpoch()
 			o = last + 1
@@ -279,5 +285,6 @@ func unhex(s string) []byte {
 }
 
 // batchA is two records k1=v1 and k2=v2 as a producer sends them.
-var batchA = record.Batch(unhex(`0000000000000000 00000047 ffffffff 02 6702d0b7 0000 00000001 0000018bcfe56800 0000018bcfe56805
+var batchA = record.Batch(unhex(
+	`0000000000000000 00000047 ffffffff 02 6702d0b7 0000 00000001 0000018bcfe56800 0000018bcfe56805
 	ffffffffffffffff ffff ffffffff 00000002 14 00 00 00 04 6b31 04 7631 00 14 00 0a 02 04 6b32 04 7632 00`))

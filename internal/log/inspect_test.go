@@ -39,7 +39,10 @@ func TestOpenTransactionsOfKafka(t *testing.T) {
 			return err
 		},
 	} {
-		for partition, want := range map[string]int{"open-0": 1, "transactions-0": 0, "idempotent-0": 0, "__consumer_offsets-0": 0, "rolled-0": 0, "shapes-2": 0} {
+		for partition, want := range map[string]int{
+			"open-0": 1, "transactions-0": 0, "idempotent-0": 0, "__consumer_offsets-0": 0, "rolled-0": 0,
+			"shapes-2": 0,
+		} {
 			dir := filepath.Join(t.TempDir(), partition)
 			if err := os.CopyFS(dir, os.DirFS(filepath.Join(kafkas, partition))); err != nil {
 				t.Fatal(err)

@@ -230,8 +230,9 @@ func (l *Log) View() *View {
 func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.logStart, EndOffset: l.leo, HighWatermark: l.hw,
-		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list, active: l.active,
-		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
+		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
+		active: l.active,
+		Size:   l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
 	}
 	if l.heldFrom >= 0 {
 		v.AckEnd = min(l.heldFrom, l.leo)

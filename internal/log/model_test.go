@@ -74,7 +74,9 @@ func (k *machine) append() {
 	if err != nil || info.Duplicate || info.BaseOffset != k.m.end {
 		k.t.Fatalf("append: %+v, %v; want offset %d", info, err, k.m.end)
 	}
-	k.m.batches = append(k.m.batches, modelBatch{info.BaseOffset, info.LastOffset, k.m.epoch, b.CRC(), pid, b.BaseSequence(), n})
+	k.m.batches = append(k.m.batches, modelBatch{
+		info.BaseOffset, info.LastOffset, k.m.epoch, b.CRC(), pid, b.BaseSequence(), n,
+	})
 	k.m.end = info.LastOffset + 1
 }
 
@@ -93,7 +95,8 @@ func (k *machine) retry() {
 		return
 	}
 	last := k.m.batches[len(k.m.batches)-1]
-	info, err := k.x.log.AppendAsLeader(idempotent(last.pid, 0, last.seq, int(last.n), false), k.m.epoch, AppendOptions{})
+	info, err := k.x.log.AppendAsLeader(idempotent(last.pid, 0, last.seq, int(last.n), false), k.m.epoch,
+		AppendOptions{})
 	if err != nil || !info.Duplicate || info.BaseOffset != last.base {
 		k.t.Fatalf("retry of %+v: %+v, %v", last, info, err)
 	}
@@ -238,10 +241,12 @@ func (k *machine) check() {
 	defer v.Release()
 	m := &k.m
 	if v.LogStartOffset != m.logStart || v.EndOffset != m.end || v.HighWatermark != m.hw {
-		k.t.Fatalf("log [%d,%d) hw %d, want [%d,%d) hw %d", v.LogStartOffset, v.EndOffset, v.HighWatermark, m.logStart, m.end, m.hw)
+		k.t.Fatalf("log [%d,%d) hw %d, want [%d,%d) hw %d", v.LogStartOffset, v.EndOffset, v.HighWatermark, m.logStart,
+			m.end, m.hw)
 	}
 	if v.LogStartOffset > v.HighWatermark || v.HighWatermark > v.EndOffset || v.LastStableOffset > v.HighWatermark {
-		k.t.Fatalf("P2: start %d hw %d lso %d end %d", v.LogStartOffset, v.HighWatermark, v.LastStableOffset, v.EndOffset)
+		k.t.Fatalf("P2: start %d hw %d lso %d end %d", v.LogStartOffset, v.HighWatermark, v.LastStableOffset,
+			v.EndOffset)
 	}
 	if k.x.log.RecoveryPoint() > v.EndOffset {
 		k.t.Fatalf("recovery point %d above the end %d", k.x.log.RecoveryPoint(), v.EndOffset)
@@ -252,8 +257,10 @@ func (k *machine) check() {
 	}
 	for i, b := range got {
 		want := m.batches[i]
-		if b.BaseOffset() != want.base || b.LastOffset() != want.last || b.PartitionLeaderEpoch() != want.epoch || b.CRC() != want.crc {
-			k.t.Fatalf("batch %d is %d-%d epoch %d, want %+v", i, b.BaseOffset(), b.LastOffset(), b.PartitionLeaderEpoch(), want)
+		if b.BaseOffset() != want.base || b.LastOffset() != want.last || b.PartitionLeaderEpoch() != want.epoch ||
+			b.CRC() != want.crc {
+			k.t.Fatalf("batch %d is %d-%d epoch %d, want %+v", i, b.BaseOffset(), b.LastOffset(),
+				b.PartitionLeaderEpoch(), want)
 		}
 		if e, ok := v.Epochs.ForOffset(max(b.BaseOffset(), v.LogStartOffset)); !ok || e != want.epoch {
 			k.t.Fatalf("epochs %v, batch at %d has %d", v.Epochs, want.base, want.epoch)
@@ -273,17 +280,22 @@ func describe(bs []record.Batch) (out []string) {
 func TestLogAgainstModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
-		x := newTester(rt, Config{SegmentBytes: int32(rapid.SampledFrom([]int{150, 400, 2000}).Draw(rt, "segment.bytes")),
-			IndexIntervalBytes: int32(rapid.SampledFrom([]int{1, 200, 4096}).Draw(rt, "interval")), RetentionMs: -1})
+		x := newTester(rt,
+			Config{SegmentBytes: int32(rapid.SampledFrom([]int{150, 400, 2000}).Draw(rt, "segment.bytes")),
+				IndexIntervalBytes: int32(rapid.SampledFrom([]int{1, 200, 4096}).Draw(rt, "interval")),
+				RetentionMs:        -1})
 		k := &machine{t: rt, x: x, m: model{nextStart: -1}}
 		k.f = x.onFault()
 		x.open(k.options())
 		steps := map[string]func(){
-			"append": k.append, "more": k.append, "again": k.append, "retry": k.retry, "truncate": k.truncate, "hw": k.moveHighWatermark,
-			"start": k.moveLogStart, "retain": k.retain, "flush": k.flush, "leader": k.newLeader, "restart": k.restart, "crash": k.crash,
+			"append": k.append, "more": k.append, "again": k.append, "retry": k.retry, "truncate": k.truncate,
+			"hw":    k.moveHighWatermark,
+			"start": k.moveLogStart, "retain": k.retain, "flush": k.flush, "leader": k.newLeader, "restart": k.restart,
+			"crash":      k.crash,
 			"checkpoint": k.save,
 		}
-		names := []string{"append", "more", "again", "retry", "truncate", "hw", "start", "retain", "flush", "leader", "restart", "crash",
+		names := []string{"append", "more", "again", "retry", "truncate", "hw", "start", "retain", "flush", "leader",
+			"restart", "crash",
 			"checkpoint"}
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
 			steps[rapid.SampledFrom(names).Draw(rt, "step")]()

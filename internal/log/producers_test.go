@@ -51,10 +51,12 @@ func TestS034_five_batches_remembered(t *testing.T) {
 	for seq := range int32(7) {
 		x.append(idempotent(1, 0, seq, 1, false))
 	}
-	if info := x.append(idempotent(1, 0, 2, 1, false)); !info.Duplicate || info.BaseOffset != 2 || info.LogAppendTime != ts0 {
+	if info := x.append(idempotent(1, 0, 2, 1, false)); !info.Duplicate || info.BaseOffset != 2 ||
+		info.LogAppendTime != ts0 {
 		t.Errorf("%+v", info)
 	}
-	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err,
+		producer.ErrOutOfOrderSequence) {
 		t.Errorf("%v", err)
 	}
 }
@@ -65,7 +67,8 @@ func TestS035_sequence_wraps(t *testing.T) {
 	x := newTester(t, Config{}).open()
 	x.append(idempotent(1, 0, math.MaxInt32-1, 4, false))
 	x.append(idempotent(1, 0, 2, 1, false))
-	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err,
+		producer.ErrOutOfOrderSequence) {
 		t.Errorf("%v", err)
 	}
 	if info := x.append(idempotent(1, 0, math.MaxInt32-1, 4, false)); !info.Duplicate {
@@ -116,7 +119,8 @@ func TestS037_producers_expire(t *testing.T) {
 	if n := x.log.ExpireProducers(); n != 0 {
 		t.Errorf("%d went too early", n)
 	}
-	if _, err := x.try(idempotent(1, 0, 77, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 0, 77, 1, false), 0, AppendOptions{}); !errors.Is(err,
+		producer.ErrOutOfOrderSequence) {
 		t.Errorf("before the expiry: %v", err)
 	}
 	x.now = x.now.Add(time.Second)
@@ -131,7 +135,8 @@ func TestS037_producers_expire(t *testing.T) {
 	}
 	x.now = now
 	x.append(idempotent(1, 0, 77, 1, false))
-	if st := x.log.ProducerStates(); len(st) != 2 || st[1].ProducerID != 2 || st[1].TxnStartOffset != 5 || st[0].LastSequence != 77 ||
+	if st := x.log.ProducerStates(); len(st) != 2 || st[1].ProducerID != 2 || st[1].TxnStartOffset != 5 ||
+		st[0].LastSequence != 77 ||
 		st[0].TxnStartOffset != -1 || st[0].CoordinatorEpoch != -1 {
 		t.Errorf("%+v", st)
 	}
@@ -146,7 +151,8 @@ func TestS039_transaction_fences(t *testing.T) {
 		t.Errorf("not verified: %v", err)
 	}
 	x.append(idempotent(1, 1, 0, 1, true))
-	if _, err := x.try(idempotent(1, 1, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrInvalidTxnState) {
+	if _, err := x.try(idempotent(1, 1, 1, 1, false), 0, AppendOptions{}); !errors.Is(err,
+		producer.ErrInvalidTxnState) {
 		t.Errorf("plain inside: %v", err)
 	}
 	if _, err := x.try(idempotent(1, 1, 1, 1, true), 0, AppendOptions{}); err != nil {
@@ -169,7 +175,8 @@ func TestS039_transaction_fences(t *testing.T) {
 		t.Errorf("older producer: %v", err)
 	}
 	// After a bump only sequence 0 can follow.
-	if _, err := x.try(idempotent(1, 2, 2, 1, true), 0, AppendOptions{TxnVerified: true}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 2, 2, 1, true), 0, AppendOptions{TxnVerified: true}); !errors.Is(err,
+		producer.ErrOutOfOrderSequence) {
 		t.Errorf("sequence after a bump: %v", err)
 	}
 	x.append(idempotent(1, 2, 0, 1, true))
@@ -229,7 +236,8 @@ func FuzzIndexes(f *testing.F) {
 	f.Add(unhex("00000000000000000fa000000000000000640000000000000069000000000000006a"), int64(100))
 	f.Fuzz(func(t *testing.T, data []byte, size int64) {
 		if es, err := index.ParseOffsetIndex(data, size); err == nil {
-			if again, err := index.ParseOffsetIndex(index.FormatOffsetEntries(es), size); err != nil || len(again) != len(es) {
+			if again, err := index.ParseOffsetIndex(index.FormatOffsetEntries(es), size); err != nil ||
+				len(again) != len(es) {
 				t.Fatal(err)
 			}
 		}
@@ -239,7 +247,8 @@ func FuzzIndexes(f *testing.F) {
 			}
 		}
 		if es, err := index.ParseTxnIndex(data, size); err == nil {
-			if again, err := index.ParseTxnIndex(index.FormatTxnEntries(es), size); err != nil || len(again) != len(es) {
+			if again, err := index.ParseTxnIndex(index.FormatTxnEntries(es), size); err != nil ||
+				len(again) != len(es) {
 				t.Fatal(err)
 			}
 		}
@@ -310,7 +319,8 @@ func TestProducerFloodNeverEvictsAnActiveProducer(t *testing.T) {
 	x.append(idempotent(2, 0, 0, 1, true)) // its transaction stays open
 	for id := range int64(100) {
 		x.now = x.now.Add(time.Second)
-		if _, err := x.try(idempotent(2000+id, 0, 0, 1, false), 0, AppendOptions{}); errors.Is(err, ErrTooManyProducers) != (id >= 37) {
+		if _, err := x.try(idempotent(2000+id, 0, 0, 1, false), 0, AppendOptions{}); errors.Is(err,
+			ErrTooManyProducers) != (id >= 37) {
 			t.Fatalf("producer %d of the flood: %v", id, err)
 		}
 	}
@@ -339,7 +349,9 @@ func TestProducerFloodNeverEvictsAnActiveProducer(t *testing.T) {
 func TestBatchesWithoutSequences(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{})).open()
-	commit := keyed(ts0, record.BuilderOptions{Producer: &record.Producer{ID: 7, Epoch: 1, BaseSequence: record.NoSequence}, Transactional: true}, kv{"g", "1"})
+	commit := keyed(ts0, record.BuilderOptions{
+		Producer: &record.Producer{ID: 7, Epoch: 1, BaseSequence: record.NoSequence}, Transactional: true,
+	}, kv{"g", "1"})
 	coordinator := AppendOptions{Origin: OriginCoordinator, TxnVerified: true}
 	for range 2 {
 		if _, err := x.try(commit, 0, coordinator); err != nil {
@@ -383,7 +395,8 @@ func TestRetriesOverARollAndAKill(t *testing.T) {
 	}
 	x.open(recoverFrom(point), func(o *Options) { o.HighWatermark = hw })
 	for i := int32(5); i < 10; i++ {
-		if info, err := x.try(idempotent(7, 0, i, 1, false), 0, AppendOptions{}); err != nil || !info.Duplicate || info.BaseOffset != int64(i) {
+		if info, err := x.try(idempotent(7, 0, i, 1, false), 0, AppendOptions{}); err != nil || !info.Duplicate ||
+			info.BaseOffset != int64(i) {
 			t.Errorf("batch %d again: %+v %v", i, info, err)
 		}
 	}

@@ -44,7 +44,8 @@ func (p LoadProgress) Remaining() (left time.Duration, ok bool) {
 func (p LoadProgress) String() string {
 	text := fmt.Sprintf("%d of %d logs loaded, %.0f%%", p.LogsDone, p.Logs, p.Percent())
 	if p.Bytes > 0 {
-		text = fmt.Sprintf("recovering logs: %d of %d MB checked, %d of %d logs loaded, %.0f%%", p.BytesDone>>20, p.Bytes>>20, p.LogsDone, p.Logs, p.Percent())
+		text = fmt.Sprintf("recovering logs: %d of %d MB checked, %d of %d logs loaded, %.0f%%", p.BytesDone>>20,
+			p.Bytes>>20, p.LogsDone, p.Logs, p.Percent())
 	}
 	if left, ok := p.Remaining(); ok && p.LogsDone < p.Logs {
 		text += fmt.Sprintf(", about %v left", left)
@@ -58,7 +59,10 @@ type loading struct {
 }
 
 func (c *loading) progress(now time.Time) LoadProgress {
-	return LoadProgress{Logs: c.logs.Load(), LogsDone: c.logsDone.Load(), Bytes: c.bytes.Load(), BytesDone: c.bytesDone.Load(), Took: now.Sub(time.Unix(0, c.began.Load()))}
+	return LoadProgress{
+		Logs: c.logs.Load(), LogsDone: c.logsDone.Load(), Bytes: c.bytes.Load(), BytesDone: c.bytesDone.Load(),
+		Took: now.Sub(time.Unix(0, c.began.Load())),
+	}
 }
 
 // expect adds the logs of ld, and the bytes that they need to recover, to the progress totals.
@@ -112,7 +116,8 @@ func (d *Dirs) logProgress(done <-chan struct{}) {
 		case <-ticker.C:
 			p := d.loading.progress(d.o.Now())
 			left, _ := p.Remaining()
-			d.o.Logger.Info("loading logs", "logs", p.Logs, "loaded", p.LogsDone, "bytesToCheck", p.Bytes, "bytesChecked", p.BytesDone,
+			d.o.Logger.Info("loading logs", "logs", p.Logs, "loaded", p.LogsDone, "bytesToCheck", p.Bytes,
+				"bytesChecked", p.BytesDone,
 				"percent", fmt.Sprintf("%.0f", p.Percent()), "remaining", left.String())
 		}
 	}

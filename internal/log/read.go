@@ -104,7 +104,9 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 			return located{}, false, fmt.Errorf("at position %d: %w", pos, err)
 		}
 		if b.LastOffset() >= offset {
-			return located{pos, b.Length(), b.BaseOffset(), b.LastOffset(), b.MaxTimestamp(), b.PartitionLeaderEpoch()}, true, nil
+			return located{
+				pos, b.Length(), b.BaseOffset(), b.LastOffset(), b.MaxTimestamp(), b.PartitionLeaderEpoch(),
+			}, true, nil
 		}
 		pos += int64(b.Length())
 	}
@@ -242,7 +244,9 @@ func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, 
 	}
 	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
-			return Found{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
+			return Found{}, false, &CorruptError{
+				Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err,
+			}
 		}
 		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LogStartOffset {
 			return Found{Offset: o, Timestamp: t, Epoch: b.PartitionLeaderEpoch()}, true, nil

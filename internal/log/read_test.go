@@ -67,7 +67,10 @@ func TestS044_limits(t *testing.T) {
 			max    int
 			minOne bool
 			want   int
-		}{{1500, true, 1}, {10, true, 1}, {0, false, 0}, {999, false, 0}, {1000, false, 1}, {2000, true, 2}, {1 << 20, true, 3}} {
+		}{
+			{1500, true, 1}, {10, true, 1}, {0, false, 0}, {999, false, 0}, {1000, false, 1}, {2000, true, 2},
+			{1 << 20, true, 3},
+		} {
 			if got := len(x.read(0, 3, c.max, c.minOne)); got != c.want {
 				t.Errorf("max %d min one %v: %d batches, want %d", c.max, c.minOne, got, c.want)
 			}
@@ -103,7 +106,8 @@ func TestS045_across_segments_and_holes(t *testing.T) {
 	x.log.SetHighWatermark(110)
 	for range 2 {
 		for offset := range int64(110) {
-			want := []int64{0, 10, 20, 40, 50, 90, 100}[slices.IndexFunc([]int64{9, 19, 29, 49, 59, 99, 109}, func(l int64) bool { return l >= offset })]
+			want := []int64{0, 10, 20, 40, 50, 90, 100}[slices.IndexFunc([]int64{9, 19, 29, 49, 59, 99, 109},
+				func(l int64) bool { return l >= offset })]
 			if b := x.read(offset, 110, 1<<20, true); len(b) == 0 || b[0].BaseOffset() != want {
 				t.Errorf("read %d: %v, want %d", offset, b, want)
 			}
@@ -224,7 +228,9 @@ func TestS048_by_time(t *testing.T) {
 	put(110)
 	for range 2 {
 		v := x.log.View()
-		for ts, want := range map[int64]string{85: "{0 100 0} true", 105: "{3 120 0} true", 119: "{3 120 0} true", 121: "{0 0 0} false"} {
+		for ts, want := range map[int64]string{
+			85: "{0 100 0} true", 105: "{3 120 0} true", 119: "{3 120 0} true", 121: "{0 0 0} false",
+		} {
 			f, ok, err := v.OffsetForTime(ts, 5)
 			if got := fmt.Sprint(f, ok); got != want || err != nil {
 				t.Errorf("time %d: %s %v, want %s", ts, got, err, want)
@@ -308,7 +314,8 @@ func TestS050_index_files_deleted(t *testing.T) {
 				out = append(out, fmt.Sprint("read ", offset, most, d.Position, d.Length, d.FirstBatchSize))
 				if most == 1<<20 {
 					// Without an index the upper bound may be higher, so compare only the first entry.
-					out = append(out, fmt.Sprint("aborted ", offset, v.AbortedTxns(offset, min(upper, end))[:min(1, len(v.AbortedTxns(offset, min(upper, end))))]))
+					out = append(out, fmt.Sprint("aborted ", offset,
+						v.AbortedTxns(offset, min(upper, end))[:min(1, len(v.AbortedTxns(offset, min(upper, end))))]))
 				}
 			}
 		}
@@ -327,7 +334,9 @@ func TestS050_index_files_deleted(t *testing.T) {
 			x.close()
 			gone := 0
 			for _, n := range must(fileNames(x.fs, x.dir)) {
-				if slices.ContainsFunc(kinds, func(kind string) bool { return strings.HasSuffix(n, kind) && len(n) == 20+len(kind) }) {
+				if slices.ContainsFunc(kinds, func(kind string) bool {
+					return strings.HasSuffix(n, kind) && len(n) == 20+len(kind)
+				}) {
 					x.remove(n)
 					gone++
 				}

@@ -27,7 +27,9 @@ func Open(o Options) (*Log, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
-	l := &Log{o: o, logDir: filepath.Dir(o.Dir), snapshotAt: -1, blockedSegment: -1, heldFrom: -1, onFlushed: o.OnFlushed}
+	l := &Log{
+		o: o, logDir: filepath.Dir(o.Dir), snapshotAt: -1, blockedSegment: -1, heldFrom: -1, onFlushed: o.OnFlushed,
+	}
 	l.SetConfig(o.Config)
 	l.cleanedTo.Store(o.CleanedTo)
 	l.lastFlush = o.Now()
@@ -175,7 +177,8 @@ func (d *loader) files() ([]int64, error) {
 		if !ok {
 			continue
 		}
-		if _, found := slices.BinarySearch(bases, o); !found && (n == indexName(o) || n == timeName(o) || n == txnName(o)) {
+		if _, found := slices.BinarySearch(bases, o); !found &&
+			(n == indexName(o) || n == timeName(o) || n == txnName(o)) {
 			if err := removeIfExists(l.o.FS, l.path(n)); err != nil {
 				return nil, err
 			}
@@ -288,7 +291,9 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 			return false, err
 		}
 		if txnErr != nil || !errors.Is(indexErr, index.ErrNoTimes) || len(st.times.Entries) > 0 {
-			l.event(Event{Kind: EventRebuilt, From: seg.base, To: st.end, Cause: fmt.Sprint(errors.Join(indexErr, txnErr))})
+			l.event(Event{
+				Kind: EventRebuilt, From: seg.base, To: st.end, Cause: fmt.Sprint(errors.Join(indexErr, txnErr)),
+			})
 		}
 		if overflows(seg.base, st.end-1) {
 			return false, &overflowError{seg.base, st.end - 1}
@@ -360,7 +365,9 @@ func (d *loader) rebuildTxnIndex(i int) error {
 		return err
 	}
 	st.txns = nil
-	return l.replaySegment(&p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) { st.txns = append(st.txns, e) })
+	return l.replaySegment(&p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) {
+		st.txns = append(st.txns, e)
+	})
 }
 
 // belowStart reports whether segment i is entirely below the log start offset. Such a segment may be torn, because
@@ -457,7 +464,9 @@ func (d *loader) coverEpochs() error {
 	if e, ok := l.epochs.ForOffset(first); b.PartitionLeaderEpoch() < 0 || ok && e == b.PartitionLeaderEpoch() {
 		return nil
 	}
-	l.event(Event{Kind: EventRebuilt, From: first, To: l.leo, Cause: epoch.CheckpointName + ": does not cover the first batch"})
+	l.event(Event{
+		Kind: EventRebuilt, From: first, To: l.leo, Cause: epoch.CheckpointName + ": does not cover the first batch",
+	})
 	l.epochs, l.epochsStale = epoch.Cache{}, true
 	return d.scanEpochs(len(d.segs))
 }
@@ -506,7 +515,8 @@ func (d *loader) recoverSegments() error {
 		return nil
 	}
 	l := d.l
-	p, err := l.replayProducers(d.segs[:d.recoverFrom], func(i int) *segmentState { return &d.states[i] }, d.segs[d.recoverFrom].base,
+	p, err := l.replayProducers(d.segs[:d.recoverFrom], func(i int) *segmentState { return &d.states[i] },
+		d.segs[d.recoverFrom].base,
 		max(l.o.HighWatermark, l.o.LogStart))
 	if err != nil {
 		return err
@@ -596,7 +606,9 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 			*lastEpoch = e
 		}
 		if e >= 0 && e < *lastEpoch {
-			return 0, &CorruptError{l.o.Dir, logName(seg.base), b.BaseOffset(), &UnexpectedEpochError{*lastEpoch, e, b.BaseOffset()}}
+			return 0, &CorruptError{
+				l.o.Dir, logName(seg.base), b.BaseOffset(), &UnexpectedEpochError{*lastEpoch, e, b.BaseOffset()},
+			}
 		} else if e >= 0 {
 			*lastEpoch = e
 		}
@@ -672,7 +684,10 @@ func (d *loader) decideBounds() error {
 		for _, s := range d.segs {
 			s.file.Close()
 		}
-		l.event(Event{Kind: EventStartedAt, From: l.leo, To: l.o.LogStart, Cause: "log end offset is below the checkpointed log start offset"})
+		l.event(Event{
+			Kind: EventStartedAt, From: l.leo, To: l.o.LogStart,
+			Cause: "log end offset is below the checkpointed log start offset",
+		})
 		d.segs, d.states, d.producersDone = nil, nil, false
 		l.epochs, l.epochsStale = epoch.Cache{}, true
 	}
@@ -722,7 +737,8 @@ func (d *loader) install() error {
 	l.active, l.activeMeta = d.states[last], d.lastMeta
 	if d.scanned == 0 {
 		if m := &l.activeMeta; m.offsetsWritten == 0 && m.timesWritten == 0 {
-			m.offsetsWritten, m.timesWritten, m.txnsWritten = len(l.active.offsets.Entries), len(l.active.times.Entries), len(l.active.txns)
+			m.offsetsWritten, m.timesWritten, m.txnsWritten =
+				len(l.active.offsets.Entries), len(l.active.times.Entries), len(l.active.txns)
 		}
 		var err error
 		if l.activeMeta.firstTimestamp, err = firstTimestamp(d.segs[last].file, l.active.size); err != nil {
@@ -777,7 +793,8 @@ func (d *loader) install() error {
 	}
 	l.publish()
 	m := &l.activeMeta
-	written := m.offsetsWritten >= 0 && m.timesWritten >= 0 && m.txnsWritten >= 0 && !(d.rebuildEpochs && l.epochsStale && l.epochs.Len() > 0)
+	written := m.offsetsWritten >= 0 && m.timesWritten >= 0 && m.txnsWritten >= 0 &&
+		!(d.rebuildEpochs && l.epochsStale && l.epochs.Len() > 0)
 	if l.o.Clean && d.scanned == 0 && written && !l.positionsUnsaved {
 		l.loaded = loadedState{l.list, l.leo, l.logStart}
 	}

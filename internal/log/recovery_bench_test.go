@@ -34,7 +34,10 @@ func BenchmarkRecovery(b *testing.B) {
 	dir := writtenLog(b)
 	b.SetBytes(recoveredBytes)
 	for b.Loop() {
-		l, err := Open(Options{FS: vfs.OS(), Dir: dir, Topic: "t", RecoveryPoint: 0, LogStart: -1, HighWatermark: -1, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+		l, err := Open(Options{
+			FS: vfs.OS(), Dir: dir, Topic: "t", RecoveryPoint: 0, LogStart: -1, HighWatermark: -1,
+			Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+		})
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -117,7 +117,8 @@ func TestRecoveryReportsProgress(t *testing.T) {
 			t.Errorf("%d lines in %v:\n%s", lines, took, out.String())
 		}
 		halfway := <-sampled
-		if halfway.Bytes == 0 || halfway.BytesDone == 0 || halfway.BytesDone >= halfway.Bytes || !strings.Contains(halfway.String(), "recovering logs: ") {
+		if halfway.Bytes == 0 || halfway.BytesDone == 0 || halfway.BytesDone >= halfway.Bytes ||
+			!strings.Contains(halfway.String(), "recovering logs: ") {
 			t.Errorf("after 20 s: %v", halfway)
 		}
 		if p := d.LoadProgress(); p.Percent() != 100 || p.LogsDone != 4 || p.BytesDone != p.Bytes {

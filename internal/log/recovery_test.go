@@ -59,9 +59,15 @@ func TestS057_recovery_table(t *testing.T) {
 		{"bad CRC above the point", func(x *tester) { flip(x, 100, 150) }, 100, -1, false, 150, 100, 0, true, 2, 2},
 		{"bad CRC below the point", func(x *tester) { flip(x, 100, 150) }, 200, -1, false, 250, 200, 0, false, 3, 1},
 		{"no recovery point", func(x *tester) { flip(x, 100, 150) }, -1, -1, false, 150, 0, 0, true, 2, 2},
-		{"garbage at the end", func(x *tester) { appendTo(x, 200, bytes.Repeat([]byte{0xa5}, 300)) }, 200, -1, false, 250, 200, 0, true, 3, 1},
-		{"zeros at the end", func(x *tester) { appendTo(x, 200, make([]byte, 4096)) }, 200, -1, false, 250, 200, 0, true, 3, 1},
-		{"garbage after a clean stop", func(x *tester) { appendTo(x, 200, bytes.Repeat([]byte{0xa5}, 300)) }, 250, -1, true, 250, 250, 0, true, 3, 1},
+		{"garbage at the end", func(x *tester) {
+			appendTo(x, 200, bytes.Repeat([]byte{0xa5}, 300))
+		}, 200, -1, false, 250, 200, 0, true, 3, 1},
+		{"zeros at the end", func(x *tester) {
+			appendTo(x, 200, make([]byte, 4096))
+		}, 200, -1, false, 250, 200, 0, true, 3, 1},
+		{"garbage after a clean stop", func(x *tester) {
+			appendTo(x, 200, bytes.Repeat([]byte{0xa5}, 300))
+		}, 250, -1, true, 250, 250, 0, true, 3, 1},
 		{"log start above the end", nil, 200, 260, false, 260, 200, 260, false, 1, 1},
 		{"log start 120", nil, 200, 120, false, 250, 200, 120, false, 3, 1},
 		{"clean", nil, 200, -1, true, 250, 250, 0, false, 3, 0},
@@ -101,7 +107,8 @@ func TestS057_recovery_table(t *testing.T) {
 			v := x.log.View()
 			defer v.Release()
 			if v.EndOffset != c.leo || v.LogStartOffset != c.wantStart || x.log.RecoveryPoint() != c.wantPoint {
-				t.Errorf("log [%d,%d) recovery point %d, want [%d,%d) %d", v.LogStartOffset, v.EndOffset, x.log.RecoveryPoint(),
+				t.Errorf("log [%d,%d) recovery point %d, want [%d,%d) %d", v.LogStartOffset, v.EndOffset,
+					x.log.RecoveryPoint(),
 					c.wantStart, c.leo, c.wantPoint)
 			}
 			if n := x.count(EventRecovered); (n == 1) != c.dropped {
@@ -240,7 +247,9 @@ func TestA8_crash_after_the_epoch(t *testing.T) {
 // A lost or damaged epoch checkpoint is rebuilt from the batches, whether the stop was clean or not.
 func TestEpochVectorsRebuild(t *testing.T) {
 	t.Parallel()
-	for _, damage := range []string{"lost", "", "0\n", "0\n5\n0 0\n", "0\n2\n0 0\nx 1\n", "0\n2\n3 0\n1 5\n", "7\n0\n"} {
+	for _, damage := range []string{
+		"lost", "", "0\n", "0\n5\n0 0\n", "0\n2\n0 0\nx 1\n", "0\n2\n3 0\n1 5\n", "7\n0\n",
+	} {
 		for _, wasClean := range []bool{true, false} {
 			x := newTester(t, Config{SegmentBytes: 300}).open()
 			for e := range int32(4) {
@@ -330,7 +339,8 @@ func derivedFiles(t *testing.T, ofKind func(string) bool) {
 			}
 			v := x.log.View()
 			for i := range 40 {
-				if f, ok, err := v.OffsetForTime(ts0+int64(i*10)-4, v.EndOffset); err != nil || !ok || f.Timestamp < ts0+int64(i*10)-4 {
+				if f, ok, err := v.OffsetForTime(ts0+int64(i*10)-4, v.EndOffset); err != nil || !ok ||
+					f.Timestamp < ts0+int64(i*10)-4 {
 					t.Errorf("%s: time of %d: %+v %v %v", name, i, f, ok, err)
 				}
 				if d, err := v.Read(int64(i*10+3), v.EndOffset, 1, true); err != nil || d.Length == 0 {
@@ -363,10 +373,26 @@ func TestS058_interrupted_swap(t *testing.T) {
 		want  string
 		left  string
 	}{
-		{"writing", map[string][]byte{logName(0): old0, logName(5): old5, logName(0) + ".cleaned": merged}, "[0 5]", "0 5"},
-		{"renaming", map[string][]byte{logName(0): old0, logName(5): old5, logName(0) + ".swap": merged, indexName(0) + ".cleaned": nil}, "[0 5]", "0 5"},
-		{"swapped", map[string][]byte{logName(0): old0, logName(5): old5, logName(0) + ".swap": merged, indexName(0) + ".swap": nil, snapshotName(5): {1}}, "[0 5]", "0"},
-		{"half deleted", map[string][]byte{logName(0) + ".deleted": old0, logName(5): old5, logName(0) + ".swap": merged}, "[0 5]", "0"},
+		{
+			"writing", map[string][]byte{logName(0): old0, logName(5): old5, logName(0) + ".cleaned": merged}, "[0 5]",
+			"0 5",
+		},
+		{
+			"renaming", map[string][]byte{
+				logName(0): old0, logName(5): old5, logName(0) + ".swap": merged, indexName(0) + ".cleaned": nil,
+			}, "[0 5]", "0 5",
+		},
+		{
+			"swapped", map[string][]byte{
+				logName(0): old0, logName(5): old5, logName(0) + ".swap": merged, indexName(0) + ".swap": nil,
+				snapshotName(5): {1},
+			}, "[0 5]", "0",
+		},
+		{
+			"half deleted", map[string][]byte{
+				logName(0) + ".deleted": old0, logName(5): old5, logName(0) + ".swap": merged,
+			}, "[0 5]", "0",
+		},
 		{"last renames", map[string][]byte{logName(0): merged, indexName(0) + ".swap": nil}, "[0 5]", "0"},
 	} {
 		x := newTester(t, Config{})
@@ -482,7 +508,8 @@ func TestLostTailIsReported(t *testing.T) {
 			x.open(func(o *Options) { o.RecoveryPoint, o.HighWatermark, o.Clean = 220, 250, wasClean })
 			want, reported := int64(250), ""
 			if name != "none" {
-				want, reported = 200, "log recovered: t-0 from 250 to 200, leader epoch 0: the log ends below its last recovery point, 220; the log ends below its last high watermark, 250"
+				want, reported =
+					200, "log recovered: t-0 from 250 to 200, leader epoch 0: the log ends below its last recovery point, 220; the log ends below its last high watermark, 250"
 			}
 			got := ""
 			for _, e := range x.events {
@@ -491,7 +518,8 @@ func TestLostTailIsReported(t *testing.T) {
 				}
 			}
 			if x.leo() != want || got != reported {
-				t.Errorf("%s, clean %v: end %d, want %d; reported %q, want %q", name, wasClean, x.leo(), want, got, reported)
+				t.Errorf("%s, clean %v: end %d, want %d; reported %q, want %q", name, wasClean, x.leo(), want, got,
+					reported)
 			}
 		}
 	}
@@ -545,7 +573,9 @@ func TestSwapReplacesEverything(t *testing.T) {
 	x.append(exactly(100, ts0))
 	x.close()
 	x.put(logName(0)+swapSuffix, x.file(logName(0)))
-	x.put(txnName(0), index.FormatTxnEntries([]index.TxnEntry{{ProducerID: 1, FirstOffset: 0, LastOffset: 0, LastStableOffset: 1}}))
+	x.put(txnName(0), index.FormatTxnEntries([]index.TxnEntry{
+		{ProducerID: 1, FirstOffset: 0, LastOffset: 0, LastStableOffset: 1},
+	}))
 	x.open(clean)
 	v := x.log.View()
 	defer v.Release()

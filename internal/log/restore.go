@@ -128,7 +128,9 @@ const recentBatchBytes = 5 << 20
 
 // collectBatches scans roughly the given number of bytes at the end of a segment, and adds known producers' batches
 // below offset at to before.
-func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata, seg *segment, st *segmentState, bytes, at int64) error {
+func collectBatches(
+	p *producer.Table, before map[int64][]producer.BatchMetadata, seg *segment, st *segmentState, bytes, at int64,
+) error {
 	pos := int64(0)
 	for k := st.offsets.Len() - 1; k >= 0; k-- {
 		e, err := st.offsets.At(k)
@@ -150,9 +152,11 @@ func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata
 		if err != nil {
 			return err
 		}
-		if known := p.ByID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil && known.Epoch == b.ProducerEpoch() {
-			before[known.ID] = append(before[known.ID], producer.BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(),
-				OffsetDelta: b.LastOffsetDelta(), LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
+		if known := p.ByID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil &&
+			known.Epoch == b.ProducerEpoch() {
+			before[known.ID] = append(before[known.ID], producer.BatchMetadata{FirstSequence: b.BaseSequence(),
+				LastSequence: b.LastSequence(),
+				OffsetDelta:  b.LastOffsetDelta(), LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
 		}
 		pos += int64(b.Length())
 	}
@@ -182,7 +186,8 @@ func (l *Log) restoreRecentBatches(p *producer.Table, segs []*segment, state fun
 	for id, batches := range before {
 		known := p.ByID[id]
 		last, ok := known.LastBatch()
-		if n := len(batches); !ok || known.Count != 1 || batches[n-1].LastOffset != last.LastOffset || batches[n-1].LastSequence != last.LastSequence {
+		if n := len(batches); !ok || known.Count != 1 || batches[n-1].LastOffset != last.LastOffset ||
+			batches[n-1].LastSequence != last.LastSequence {
 			continue
 		}
 		known.Count = 0
@@ -194,7 +199,9 @@ func (l *Log) restoreRecentBatches(p *producer.Table, segs []*segment, state fun
 }
 
 // replaySegment applies the segment's batches in [from, upTo) to p, and calls aborted for each aborted transaction.
-func (l *Log) replaySegment(p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry)) error {
+func (l *Log) replaySegment(
+	p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry),
+) error {
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
 	pos := int64(0)
@@ -235,7 +242,9 @@ func (l *Log) unreadable(seg *segment, pos int64, err error) error {
 	if !errors.Is(err, errTorn) {
 		return err
 	}
-	return &CorruptError{Dir: l.o.Dir, Segment: logName(seg.base), Offset: seg.base, Err: fmt.Errorf("at position %d: %w", pos, err)}
+	return &CorruptError{
+		Dir: l.o.Dir, Segment: logName(seg.base), Offset: seg.base, Err: fmt.Errorf("at position %d: %w", pos, err),
+	}
 }
 
 // checkSnapshots removes partially written snapshots.

@@ -181,7 +181,9 @@ func (l *Log) retireSegments(segs []*segment, newestFirst bool) error {
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for _, s := range order {
 		s.pin()
-		for _, name := range [...]string{logName(s.base), indexName(s.base), timeName(s.base), txnName(s.base), snapshotName(s.base)} {
+		for _, name := range [...]string{
+			logName(s.base), indexName(s.base), timeName(s.base), txnName(s.base), snapshotName(s.base),
+		} {
 			if err := l.retireFile(name, due); err != nil {
 				return err
 			}

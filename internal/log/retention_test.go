@@ -235,7 +235,8 @@ func TestPositionsStayInOrder(t *testing.T) {
 		v := x.log.View()
 		defer v.Release()
 		if v.LogStartOffset != start || v.HighWatermark != hw || v.LastStableOffset != hw {
-			t.Errorf("log start %d, last stable %d, high watermark %d; want %d and %d", v.LogStartOffset, v.LastStableOffset, v.HighWatermark, start, hw)
+			t.Errorf("log start %d, last stable %d, high watermark %d; want %d and %d", v.LogStartOffset,
+				v.LastStableOffset, v.HighWatermark, start, hw)
 		}
 	}
 	x.log.SetHighWatermark(9)

@@ -16,7 +16,9 @@ import (
 func BenchmarkTenThousandLogs(b *testing.B) {
 	const n = 10000
 	for b.Loop() {
-		o := DirsOptions{FS: vfs.NewMem(), Paths: []string{"/d"}, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))}
+		o := DirsOptions{
+			FS: vfs.NewMem(), Paths: []string{"/d"}, Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+		}
 		d, err := OpenDirs(o)
 		if err != nil {
 			b.Fatal(err)

@@ -55,7 +55,8 @@ func (r *headerReader) header(pos int64) (record.Batch, error) {
 		r.at, r.n = pos, n
 	}
 	b := record.Batch((*r.buf)[pos-r.at:][:record.HeaderSize])
-	if b.Magic() != record.Magic || b.Length() < record.HeaderSize || pos+int64(b.Length()) > r.end || b.LastOffsetDelta() < 0 {
+	if b.Magic() != record.Magic || b.Length() < record.HeaderSize || pos+int64(b.Length()) > r.end ||
+		b.LastOffsetDelta() < 0 {
 		return nil, errTorn
 	}
 	return b, nil

@@ -67,7 +67,9 @@ func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, in
 		st.maxTimestamp = timestampOffset{b.maxTimestamp, b.last}
 	}
 	if *sinceIndexEntry > interval && st.size <= math.MaxInt32 {
-		st.offsets.Entries = append(st.offsets.Entries, index.OffsetEntry{RelativeOffset: int32(b.last - base), Position: int32(st.size)})
+		st.offsets.Entries = append(st.offsets.Entries, index.OffsetEntry{
+			RelativeOffset: int32(b.last - base), Position: int32(st.size),
+		})
 		st.addTimeEntry(base)
 		*sinceIndexEntry = 0
 	}
@@ -82,7 +84,9 @@ func (st *segmentState) addTimeEntry(base int64) {
 	if st.maxTimestamp.timestamp < 0 || n > 0 && st.times.Entries[n-1].Timestamp >= st.maxTimestamp.timestamp {
 		return
 	}
-	st.times.Entries = append(st.times.Entries, index.TimeEntry{Timestamp: st.maxTimestamp.timestamp, RelativeOffset: int32(st.maxTimestamp.offset - base)})
+	st.times.Entries = append(st.times.Entries, index.TimeEntry{
+		Timestamp: st.maxTimestamp.timestamp, RelativeOffset: int32(st.maxTimestamp.offset - base),
+	})
 }
 
 // truncate returns the state truncated to byte position pos and end offset end. Appending to the result does not affect
@@ -147,18 +151,23 @@ func (l *Log) writeIndexes(create bool) (err error) {
 			err = fmt.Errorf("%w: %v", errPanic, r)
 		}
 	}()
-	err1 := writeIndexTail(l.o.FS, l.path(indexName(base)), index.OffsetEntrySize, &m.offsetsWritten, len(st.offsets.Entries), create,
+	err1 := writeIndexTail(l.o.FS, l.path(indexName(base)), index.OffsetEntrySize, &m.offsetsWritten,
+		len(st.offsets.Entries), create,
 		func(from int) []byte { return index.FormatOffsetEntries(st.offsets.Entries[from:]) })
-	err2 := writeIndexTail(l.o.FS, l.path(timeName(base)), index.TimeEntrySize, &m.timesWritten, len(st.times.Entries), create,
+	err2 := writeIndexTail(l.o.FS, l.path(timeName(base)), index.TimeEntrySize, &m.timesWritten, len(st.times.Entries),
+		create,
 		func(from int) []byte { return index.FormatTimeEntries(st.times.Entries[from:]) })
-	err3 := writeIndexTail(l.o.FS, l.path(txnName(base)), index.TxnEntrySize, &m.txnsWritten, len(st.txns), create && l.wantsTxnIndex(st.size),
+	err3 := writeIndexTail(l.o.FS, l.path(txnName(base)), index.TxnEntrySize, &m.txnsWritten, len(st.txns), create &&
+		l.wantsTxnIndex(st.size),
 		func(from int) []byte { return index.FormatTxnEntries(st.txns[from:]) })
 	return errors.Join(err1, err2, err3)
 }
 
 // writeIndexTail appends the entries from index *written, or rewrites the file if *written is negative. If create is
 // set, it creates the file even without entries.
-func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count int, create bool, format func(int) []byte) error {
+func writeIndexTail(
+	fsys vfs.FS, path string, entrySize int, written *int, count int, create bool, format func(int) []byte,
+) error {
 	if *written == count && !(create && count == 0) {
 		return nil
 	}
@@ -199,7 +208,10 @@ func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count
 // reportIndexError emits an event for a failed index write. This is not fatal: Open rebuilds bad indexes.
 func (l *Log) reportIndexError(err error) {
 	base := l.list.last().base
-	l.event(Event{Kind: EventRebuilt, From: base, To: l.leo, Cause: "index of segment " + logName(base) + " not written: " + err.Error()})
+	l.event(Event{
+		Kind: EventRebuilt, From: base, To: l.leo,
+		Cause: "index of segment " + logName(base) + " not written: " + err.Error(),
+	})
 }
 
 // seal completes the active segment's indexes, trims preallocated space and returns the segment's final state.

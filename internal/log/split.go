@@ -94,7 +94,10 @@ func (l *Log) split(base int64) error {
 		total += n
 	}
 	if total != size {
-		return &CorruptError{Dir: l.o.Dir, Segment: logName(base), Offset: base, Err: fmt.Errorf("splitting changed the size from %d to %d bytes", size, total)}
+		return &CorruptError{
+			Dir: l.o.Dir, Segment: logName(base), Offset: base,
+			Err: fmt.Errorf("splitting changed the size from %d to %d bytes", size, total),
+		}
 	}
 	if err := l.renameCleaned(w.done, cleanedSuffix, swapSuffix); err != nil {
 		return err
@@ -105,8 +108,9 @@ func (l *Log) split(base int64) error {
 	if err := l.renameCleaned(w.done, swapSuffix, ""); err != nil {
 		return err
 	}
-	l.event(Event{Kind: EventRebuilt, From: base, To: last.base, Bytes: size, Cause: fmt.Sprintf("%s split into %d segments because of offset overflow",
-		logName(base), len(w.done))})
+	l.event(Event{Kind: EventRebuilt, From: base, To: last.base, Bytes: size,
+		Cause: fmt.Sprintf("%s split into %d segments because of offset overflow",
+			logName(base), len(w.done))})
 	return nil
 }
 

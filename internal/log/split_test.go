@@ -89,7 +89,10 @@ func TestLoadProgress(t *testing.T) {
 		{LoadProgress{Logs: 8, LogsDone: 2, Took: time.Second}, "2 of 8 logs loaded, 25%, about 3s left"},
 		{LoadProgress{Logs: 8, LogsDone: 7, Bytes: 400 << 20, BytesDone: 100 << 20, Took: 20 * time.Second},
 			"recovering logs: 100 of 400 MB checked, 7 of 8 logs loaded, 25%, about 1m0s left"},
-		{LoadProgress{Logs: 8, Bytes: 400 << 20, Took: time.Second}, "recovering logs: 0 of 400 MB checked, 0 of 8 logs loaded, 0%"},
+		{
+			LoadProgress{Logs: 8, Bytes: 400 << 20, Took: time.Second},
+			"recovering logs: 0 of 400 MB checked, 0 of 8 logs loaded, 0%",
+		},
 	} {
 		if got := c.p.String(); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)

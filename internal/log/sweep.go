@@ -56,7 +56,8 @@ func sweep(fsys vfs.FS, dir string) ([]string, error) {
 
 // isLeftover reports whether name has a temporary suffix.
 func isLeftover(name string) bool {
-	return strings.HasSuffix(name, deletedSuffix) || strings.HasSuffix(name, tmpSuffix) || strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix)
+	return strings.HasSuffix(name, deletedSuffix) || strings.HasSuffix(name, tmpSuffix) ||
+		strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix)
 }
 
 func sweepLeftovers(fsys vfs.FS, dir string, names []string) error {
@@ -85,7 +86,9 @@ func sweepLeftovers(fsys vfs.FS, dir string, names []string) error {
 	if err != nil {
 		return err
 	}
-	kept, err = removeMatching(kept, remove, func(n string, _ int64) bool { return strings.HasSuffix(n, cleanedSuffix) })
+	kept, err = removeMatching(kept, remove, func(n string, _ int64) bool {
+		return strings.HasSuffix(n, cleanedSuffix)
+	})
 	if err != nil {
 		return err
 	}
@@ -136,7 +139,8 @@ func finishSwap(fsys vfs.FS, dir string, names []string, remove func(string) err
 	}
 	for _, n := range names {
 		if strings.HasSuffix(n, swapSuffix) {
-			if err := fsys.Rename(filepath.Join(dir, n), filepath.Join(dir, strings.TrimSuffix(n, swapSuffix))); err != nil {
+			if err := fsys.Rename(filepath.Join(dir, n),
+				filepath.Join(dir, strings.TrimSuffix(n, swapSuffix))); err != nil {
 				return err
 			}
 		}

@@ -40,7 +40,9 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 	if err := l.truncateAt(offset); err != nil {
 		return l.offlineUnlessTyped("truncate", err)
 	}
-	l.event(Event{Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size, Cause: reason})
+	l.event(Event{
+		Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size, Cause: reason,
+	})
 	return nil
 }
 

@@ -182,11 +182,13 @@ func TestTruncateAnywhere(t *testing.T) {
 			x.crash(vfs.LoseUnsynced, 0).open(recoverFrom(min(40, end)))
 			check("after a crash")
 			if end > 0 {
-				if info, err := x.try(idempotent(7, 0, int32(end)-2, 2, false), 9, AppendOptions{}); err != nil || !info.Duplicate {
+				if info, err := x.try(idempotent(7, 0, int32(end)-2, 2, false), 9, AppendOptions{}); err != nil ||
+					!info.Duplicate {
 					t.Errorf("cut %d: the last batch is not remembered: %v", cut, err)
 				}
 			}
-			if info, err := x.try(idempotent(7, 0, int32(end), 2, false), 9, AppendOptions{}); err != nil || info.BaseOffset != end {
+			if info, err := x.try(idempotent(7, 0, int32(end), 2, false), 9, AppendOptions{}); err != nil ||
+				info.BaseOffset != end {
 				t.Errorf("cut %d: next append at %d, %v", cut, info.BaseOffset, err)
 			}
 		}
@@ -229,7 +231,8 @@ func TestTruncateFullyAndStartAt(t *testing.T) {
 		v.Release()
 		for _, when := range []string{"now", "after a crash"} {
 			v := x.log.View()
-			if v.LogStartOffset != at || v.EndOffset != at || v.HighWatermark != at || v.Epochs.Len() != 0 || x.log.SegmentCount() != 1 {
+			if v.LogStartOffset != at || v.EndOffset != at || v.HighWatermark != at || v.Epochs.Len() != 0 ||
+				x.log.SegmentCount() != 1 {
 				t.Errorf("%s: [%d,%d) hw %d epochs %v", when, v.LogStartOffset, v.EndOffset, v.HighWatermark, v.Epochs)
 			}
 			v.Release()

@@ -94,7 +94,8 @@ func (l *Log) unguard(b record.Batch) {
 	if len(l.guards) == 0 || !b.IsTransactional() {
 		return
 	}
-	if g := l.guards[b.ProducerID()]; g != nil && b.IsControl() && (g.v2 || mutantMarkerKeepsGuard) && g.epoch == b.ProducerEpoch() {
+	if g := l.guards[b.ProducerID()]; g != nil && b.IsControl() && (g.v2 || mutantMarkerKeepsGuard) &&
+		g.epoch == b.ProducerEpoch() {
 		return
 	}
 	delete(l.guards, b.ProducerID())

@@ -78,7 +78,8 @@ func TestT023_marker_of_previous_transaction(t *testing.T) {
 	}
 	next := idempotent(1, 1, 0, 1, true)
 	g := x.guarded(next, true)
-	if _, err := x.log.AppendAsLeader(marker(1, 1, true, 0), 0, AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
+	if _, err := x.log.AppendAsLeader(marker(1, 1, true, 0), 0,
+		AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
 		t.Fatal(err)
 	}
 	if info, err := x.verified(next, g); err != nil || info.BaseOffset != 3 {
@@ -87,7 +88,8 @@ func TestT023_marker_of_previous_transaction(t *testing.T) {
 	// A marker with a higher epoch does end this transaction.
 	after := idempotent(1, 2, 0, 1, true)
 	g = x.guarded(after, true)
-	if _, err := x.log.AppendAsLeader(marker(1, 3, false, 0), 0, AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
+	if _, err := x.log.AppendAsLeader(marker(1, 3, false, 0), 0,
+		AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := x.verified(after, g); !errors.Is(err, producer.ErrInvalidProducerEpoch) {
@@ -183,7 +185,8 @@ func TestMarkerOfTheLastEpoch(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	x.append(idempotent(1, math.MaxInt16, 0, 1, true))
-	if _, err := x.log.AppendAsLeader(marker(1, math.MaxInt16, false, 0), 0, AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
+	if _, err := x.log.AppendAsLeader(marker(1, math.MaxInt16, false, 0), 0,
+		AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
 		t.Error(err)
 	}
 	if st := x.log.ProducerStates(); st[0].TxnStartOffset != -1 {

@@ -109,7 +109,8 @@ func TestS059_aborted_stays_hidden(t *testing.T) {
 				when := fmt.Sprintf("%s %s%s, clean %t", damage, at.name, at.suffix, wasClean)
 				y := x.fork(vfs.LoseNothing, 0)
 				for _, n := range must(fileNames(y.fs, y.dir)) {
-					if strings.HasSuffix(n, ".log") || !strings.HasPrefix(n, "0") || !strings.HasSuffix(n, at.suffix) || at.name != "" && n != at.name {
+					if strings.HasSuffix(n, ".log") || !strings.HasPrefix(n, "0") || !strings.HasSuffix(n, at.suffix) ||
+						at.name != "" && n != at.name {
 						continue
 					}
 					if change == nil {

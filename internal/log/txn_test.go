@@ -73,8 +73,9 @@ func visible(t failer, batches []record.Batch, list []AbortedTxn) (out []int64) 
 func TestTransactionsAgainstOracle(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
-		x := newTester(rt, Config{SegmentBytes: int32(rapid.SampledFrom([]int{200, 500, 4000}).Draw(rt, "segment.bytes")),
-			IndexIntervalBytes: int32(rapid.SampledFrom([]int{1, 300}).Draw(rt, "interval"))}).open(recoverFrom(0))
+		x := newTester(rt,
+			Config{SegmentBytes: int32(rapid.SampledFrom([]int{200, 500, 4000}).Draw(rt, "segment.bytes")),
+				IndexIntervalBytes: int32(rapid.SampledFrom([]int{1, 300}).Draw(rt, "interval"))}).open(recoverFrom(0))
 		hw, point := int64(0), int64(0)
 		sequences := func(pid int64) int32 {
 			for _, s := range x.log.ProducerStates() {
@@ -111,7 +112,8 @@ func TestTransactionsAgainstOracle(t *testing.T) {
 				x.close().open(clean, func(o *Options) { o.HighWatermark = hw })
 			case 12:
 				loss := rapid.SampledFrom([]vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced, vfs.LoseSome}).Draw(rt, "loss")
-				x.crash(loss, rapid.Uint64().Draw(rt, "seed")).open(recoverFrom(point), func(o *Options) { o.HighWatermark = hw })
+				x.crash(loss, rapid.Uint64().Draw(rt, "seed")).open(recoverFrom(point),
+					func(o *Options) { o.HighWatermark = hw })
 			}
 			hw = checkTransactions(rt, x)
 		}

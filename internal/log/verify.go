@@ -239,7 +239,8 @@ func (v *verifier) indexes(base, size int64, ends, times map[int64]int64) error 
 		return err
 	}
 	// Ignore the trailing zeros of an index preallocated by Kafka.
-	for len(data) >= index.TimeEntrySize && bytes.Count(data[len(data)-index.TimeEntrySize:], []byte{0}) == index.TimeEntrySize {
+	for len(data) >= index.TimeEntrySize &&
+		bytes.Count(data[len(data)-index.TimeEntrySize:], []byte{0}) == index.TimeEntrySize {
 		data = data[:len(data)-index.TimeEntrySize]
 	}
 	stamps, err := index.ParseTimeIndex(data)
@@ -250,7 +251,8 @@ func (v *verifier) indexes(base, size int64, ends, times map[int64]int64) error 
 		if t, ok := times[base+int64(e.RelativeOffset)]; !ok {
 			v.found(name, base+int64(e.RelativeOffset), "no batch ends at this offset")
 		} else if t > e.Timestamp {
-			v.found(name, base+int64(e.RelativeOffset), "max timestamp up to this offset is %d, but the index has %d", t, e.Timestamp)
+			v.found(name, base+int64(e.RelativeOffset), "max timestamp up to this offset is %d, but the index has %d",
+				t, e.Timestamp)
 		}
 	}
 	return nil
@@ -278,9 +280,11 @@ func (v *verifier) transactions(base int64, markers map[int64]bool, aborted []in
 	}
 	for _, want := range aborted {
 		if !slices.ContainsFunc(entries, func(e index.TxnEntry) bool {
-			return e.ProducerID == want.ProducerID && e.FirstOffset <= want.FirstOffset && e.LastOffset == want.LastOffset
+			return e.ProducerID == want.ProducerID && e.FirstOffset <= want.FirstOffset &&
+				e.LastOffset == want.LastOffset
 		}) {
-			v.found(name, want.LastOffset, "the aborted transaction of producer %d from offset %d is missing", want.ProducerID, want.FirstOffset)
+			v.found(name, want.LastOffset, "the aborted transaction of producer %d from offset %d is missing",
+				want.ProducerID, want.FirstOffset)
 		}
 	}
 	return nil
@@ -336,10 +340,17 @@ func (v *verifier) compare(name string, at int64, p *producer.Table) {
 		switch {
 		case got.Epoch < want.Epoch:
 			v.found(name, -1, "producer %d has epoch %d, but its batches have epoch %d", id, got.Epoch, want.Epoch)
-		case got.Epoch == want.Epoch && wok && (!gok || g.LastOffset < w.LastOffset || !v.gaps && (g.LastOffset != w.LastOffset || g.LastSequence != w.LastSequence)):
-			v.found(name, w.LastOffset, "producer %d has its last batch at this offset, with sequence %d; the snapshot has offset %d, sequence %d", id, w.LastSequence, g.LastOffset, g.LastSequence)
-		case !v.gaps && want.TxnFirstOffset != got.TxnFirstOffset && (got.TxnFirstOffset < 0 || got.TxnFirstOffset >= v.firstSeen):
-			v.found(name, want.TxnFirstOffset, "producer %d has an open transaction since offset %d, the snapshot says %d (-1: none)", id, want.TxnFirstOffset, got.TxnFirstOffset)
+		case got.Epoch == want.Epoch && wok &&
+			(!gok || g.LastOffset < w.LastOffset ||
+				!v.gaps && (g.LastOffset != w.LastOffset || g.LastSequence != w.LastSequence)):
+			v.found(name,
+				w.LastOffset, "producer %d has its last batch at this offset, with sequence %d; the snapshot has offset %d, sequence %d",
+				id, w.LastSequence, g.LastOffset, g.LastSequence)
+		case !v.gaps && want.TxnFirstOffset != got.TxnFirstOffset &&
+			(got.TxnFirstOffset < 0 || got.TxnFirstOffset >= v.firstSeen):
+			v.found(name, want.TxnFirstOffset,
+				"producer %d has an open transaction since offset %d, the snapshot says %d (-1: none)", id,
+				want.TxnFirstOffset, got.TxnFirstOffset)
 		}
 	}
 }

@@ -85,7 +85,9 @@ func (v *View) Segments() []SegmentInfo {
 	out := make([]SegmentInfo, len(v.list.segs))
 	for i, s := range v.list.segs {
 		st := v.state(i)
-		out[i] = SegmentInfo{BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: st.maxTimestamp.timestamp}
+		out[i] = SegmentInfo{
+			BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: st.maxTimestamp.timestamp,
+		}
 	}
 	return out
 }

@@ -30,8 +30,9 @@ type BrokerRegistration struct {
 
 func newBrokerRegistration(r *RegisterBrokerRecord, offset int64) *BrokerRegistration {
 	return &BrokerRegistration{
-		ID: r.BrokerID, Epoch: r.BrokerEpoch, IncarnationID: r.IncarnationID, Endpoints: r.EndPoints, Features: byName(r.Features),
-		Rack: r.Rack, Fenced: r.Fenced, InControlledShutdown: r.InControlledShutdown, Directories: r.LogDirs,
+		ID: r.BrokerID, Epoch: r.BrokerEpoch, IncarnationID: r.IncarnationID, Endpoints: r.EndPoints,
+		Features: byName(r.Features),
+		Rack:     r.Rack, Fenced: r.Fenced, InControlledShutdown: r.InControlledShutdown, Directories: r.LogDirs,
 		CordonedDirectories: r.CordonedLogDirs, RegisteredAt: offset, isMigratingZkBroker: r.IsMigratingZkBroker,
 	}
 }
@@ -46,9 +47,11 @@ func byName(features []FeatureRange) []FeatureRange {
 // Record returns the record that recreates the registration.
 func (b *BrokerRegistration) Record() *RegisterBrokerRecord {
 	return &RegisterBrokerRecord{
-		BrokerID: b.ID, IsMigratingZkBroker: b.isMigratingZkBroker, IncarnationID: b.IncarnationID, BrokerEpoch: b.Epoch,
-		EndPoints: b.Endpoints, Features: b.Features, Rack: b.Rack, Fenced: b.Fenced, InControlledShutdown: b.InControlledShutdown,
-		LogDirs: b.Directories, CordonedLogDirs: b.CordonedDirectories,
+		BrokerID: b.ID, IsMigratingZkBroker: b.isMigratingZkBroker, IncarnationID: b.IncarnationID,
+		BrokerEpoch: b.Epoch,
+		EndPoints:   b.Endpoints, Features: b.Features, Rack: b.Rack, Fenced: b.Fenced,
+		InControlledShutdown: b.InControlledShutdown,
+		LogDirs:              b.Directories, CordonedLogDirs: b.CordonedDirectories,
 	}
 }
 
@@ -135,7 +138,10 @@ type ControllerRegistration struct {
 }
 
 func newControllerRegistration(r *RegisterControllerRecord) *ControllerRegistration {
-	return &ControllerRegistration{ID: r.ControllerID, IncarnationID: r.IncarnationID, Endpoints: r.EndPoints, Features: byName(r.Features), zkMigrationReady: r.ZkMigrationReady}
+	return &ControllerRegistration{
+		ID: r.ControllerID, IncarnationID: r.IncarnationID, Endpoints: r.EndPoints, Features: byName(r.Features),
+		zkMigrationReady: r.ZkMigrationReady,
+	}
 }
 
 // Endpoint returns the controller's endpoint for a listener.
@@ -174,7 +180,10 @@ func (i *Image) controllerRecords(yield func(Record) bool) bool {
 		return true
 	}
 	for _, c := range i.controllers.All() {
-		if !yield(&RegisterControllerRecord{ControllerID: c.ID, IncarnationID: c.IncarnationID, ZkMigrationReady: c.zkMigrationReady, EndPoints: c.Endpoints, Features: c.Features}) {
+		if !yield(&RegisterControllerRecord{
+			ControllerID: c.ID, IncarnationID: c.IncarnationID, ZkMigrationReady: c.zkMigrationReady,
+			EndPoints: c.Endpoints, Features: c.Features,
+		}) {
 			return false
 		}
 	}

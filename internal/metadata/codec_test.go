@@ -33,14 +33,17 @@ var (
 // Each reference metadata record encodes to and decodes from its expected bytes.
 func TestM001_worked_examples(t *testing.T) {
 	t.Parallel()
-	partition := &PartitionRecord{TopicID: tid, Replicas: []int32{1, 2, 3}, ISR: []int32{1}, RemovingReplicas: []int32{}, AddingReplicas: []int32{},
-		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 9, Directories: []kafka.UUID{d1, d2, kafka.DirUnassigned}, EligibleLeaderReplicas: []int32{2, 3}}
+	partition := &PartitionRecord{TopicID: tid, Replicas: []int32{1, 2, 3}, ISR: []int32{1},
+		RemovingReplicas: []int32{}, AddingReplicas: []int32{},
+		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 9, Directories: []kafka.UUID{d1, d2, kafka.DirUnassigned},
+		EligibleLeaderReplicas: []int32{2, 3}}
 	withoutELR := *partition
 	withoutELR.EligibleLeaderReplicas = nil
 	change := NewPartitionChange(tid, 0)
 	change.ISR, change.Leader, change.EligibleLeaderReplicas = []int32{1, 2}, 2, []int32{}
 	leaderless := NewPartitionChange(tid, 0)
-	leaderless.ISR, leaderless.Leader, leaderless.EligibleLeaderReplicas, leaderless.LastKnownELR = []int32{}, -1, []int32{1, 2}, []int32{1}
+	leaderless.ISR, leaderless.Leader, leaderless.EligibleLeaderReplicas, leaderless.LastKnownELR =
+		[]int32{}, -1, []int32{1, 2}, []int32{1}
 	for _, c := range []struct {
 		name    string
 		rec     Record
@@ -48,22 +51,61 @@ func TestM001_worked_examples(t *testing.T) {
 		hex     string
 	}{
 		{"topic", &TopicRecord{Name: "foo", TopicID: tid}, 0, "01020004666f6f101112131415161718191a1b1c1d1e1f00"},
-		{"partition 2", partition, 2, "01030200000000101112131415161718191a1b1c1d1e1f040000000100000002000000030200000001010100000001000000050000000904202122232425262728292a2b2c2d2e2f303132333435363738393a3b3c3d3e3f00000000000000000000000000000001010109030000000200000003"},
-		{"partition 1", &withoutELR, 1, "01030100000000101112131415161718191a1b1c1d1e1f040000000100000002000000030200000001010100000001000000050000000904202122232425262728292a2b2c2d2e2f303132333435363738393a3b3c3d3e3f0000000000000000000000000000000100"},
-		{"change", change, 2, "01050200000000101112131415161718191a1b1c1d1e1f030009030000000100000002010400000002060101"},
-		{"leaderless", leaderless, 2, "01050200000000101112131415161718191a1b1c1d1e1f040001010104ffffffff060903000000010000000207050200000001"},
-		{"feature", &FeatureLevelRecord{Name: "metadata.version", FeatureLevel: 33}, 0, "010c00116d657461646174612e76657273696f6e002100"},
-		{"register", &RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, EndPoints: []Endpoint{{Name: "PLAINTEXT", Host: "b1", Port: 9092}},
-			Features: []FeatureRange{{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}}, Fenced: true, LogDirs: []kafka.UUID{d1}}, 4,
+		{
+			"partition 2", partition,
+			2, "01030200000000101112131415161718191a1b1c1d1e1f040000000100000002000000030200000001010100000001000000050000000904202122232425262728292a2b2c2d2e2f303132333435363738393a3b3c3d3e3f00000000000000000000000000000001010109030000000200000003",
+		},
+		{
+			"partition 1", &withoutELR,
+			1, "01030100000000101112131415161718191a1b1c1d1e1f040000000100000002000000030200000001010100000001000000050000000904202122232425262728292a2b2c2d2e2f303132333435363738393a3b3c3d3e3f0000000000000000000000000000000100",
+		},
+		{
+			"change", change, 2,
+			"01050200000000101112131415161718191a1b1c1d1e1f030009030000000100000002010400000002060101",
+		},
+		{
+			"leaderless", leaderless,
+			2, "01050200000000101112131415161718191a1b1c1d1e1f040001010104ffffffff060903000000010000000207050200000001",
+		},
+		{
+			"feature", &FeatureLevelRecord{Name: "metadata.version", FeatureLevel: 33}, 0,
+			"010c00116d657461646174612e76657273696f6e002100",
+		},
+		{"register", &RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7,
+			EndPoints: []Endpoint{{Name: "PLAINTEXT", Host: "b1", Port: 9092}},
+			Features:  []FeatureRange{{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}},
+			Fenced:    true, LogDirs: []kafka.UUID{d1}}, 4,
 			"0100040000000100404142434445464748494a4b4c4d4e4f0000000000000007020a504c41494e54455854036231238400000002116d657461646174612e76657273696f6e000700210000010001001102202122232425262728292a2b2c2d2e2f"},
-		{"unfence", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, Fenced: -1}, 0, "011100000000010000000000000007010001ff"},
-		{"cordon", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, CordonedLogDirs: []kafka.UUID{}}, 3, "01110300000001000000000000000701030101"},
-		{"config", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms", Value: new("1000")}, 0, "0104000204666f6f0d726574656e74696f6e2e6d73053130303000"},
-		{"config removed", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms"}, 0, "0104000204666f6f0d726574656e74696f6e2e6d730000"},
-		{"quota", &ClientQuotaRecord{Entity: []QuotaEntity{{EntityType: "user"}}, Key: "producer_byte_rate", Value: 1024}, 0, "010e0002057573657200001370726f64756365725f627974655f7261746540900000000000000000"},
-		{"producer ids", &ProducerIDsRecord{BrokerID: 1, BrokerEpoch: 7, NextProducerID: 1000}, 0, "010f0000000001000000000000000700000000000003e800"},
+		{
+			"unfence", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, Fenced: -1}, 0,
+			"011100000000010000000000000007010001ff",
+		},
+		{
+			"cordon", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, CordonedLogDirs: []kafka.UUID{}}, 3,
+			"01110300000001000000000000000701030101",
+		},
+		{
+			"config", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms", Value: new("1000")}, 0,
+			"0104000204666f6f0d726574656e74696f6e2e6d73053130303000",
+		},
+		{
+			"config removed", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms"}, 0,
+			"0104000204666f6f0d726574656e74696f6e2e6d730000",
+		},
+		{
+			"quota", &ClientQuotaRecord{
+				Entity: []QuotaEntity{{EntityType: "user"}}, Key: "producer_byte_rate", Value: 1024,
+			}, 0, "010e0002057573657200001370726f64756365725f627974655f7261746540900000000000000000",
+		},
+		{
+			"producer ids", &ProducerIDsRecord{BrokerID: 1, BrokerEpoch: 7, NextProducerID: 1000}, 0,
+			"010f0000000001000000000000000700000000000003e800",
+		},
 		{"no op", &NoOpRecord{}, 0, "01140000"},
-		{"begin", &BeginTransactionRecord{Name: new("Bootstrap records")}, 0, "01170001001212426f6f747374726170207265636f726473"},
+		{
+			"begin", &BeginTransactionRecord{Name: new("Bootstrap records")}, 0,
+			"01170001001212426f6f747374726170207265636f726473",
+		},
 		{"end", &EndTransactionRecord{}, 0, "01180000"},
 	} {
 		want, _ := hex.DecodeString(c.hex)
@@ -85,11 +127,24 @@ func TestM001_worked_examples(t *testing.T) {
 		rec  ControlRecord
 		hex  string
 	}{
-		{"leader change", &LeaderChange{LeaderID: 1, Voters: []Voter{{VoterID: 1}, {VoterID: 2}, {VoterID: 3}}, GrantingVoters: []Voter{{VoterID: 1}, {VoterID: 2}}}, "00000000000104000000010000000002000000000300030000000100000000020000"},
+		{
+			"leader change", &LeaderChange{
+				LeaderID: 1, Voters: []Voter{{VoterID: 1}, {VoterID: 2}, {VoterID: 3}},
+				GrantingVoters: []Voter{{VoterID: 1}, {VoterID: 2}},
+			}, "00000000000104000000010000000002000000000300030000000100000000020000",
+		},
 		{"header", &SnapshotHeader{LastContainedLogTimestamp: 1700000000000}, "00000000018bcfe5680000"},
 		{"footer", &SnapshotFooter{}, "000000"},
 		{"kraft version", &KRaftVersion{KRaftVersion: 1}, "0000000100"},
-		{"voters", &Voters{Voters: []VotersEntry{{VoterID: 1, VoterDirectoryID: d1, Endpoints: []VoterEndpoint{{Name: "CONTROLLER", Host: "c1", Port: 9093}}, KRaftVersionFeature: VersionRange{Min: 0, Max: 1}}}},
+		{"voters", &Voters{
+			Voters: []VotersEntry{
+				{
+					VoterID: 1, VoterDirectoryID: d1,
+					Endpoints:           []VoterEndpoint{{Name: "CONTROLLER", Host: "c1", Port: 9093}},
+					KRaftVersionFeature: VersionRange{Min: 0, Max: 1},
+				},
+			},
+		},
 			"00000200000001202122232425262728292a2b2c2d2e2f020b434f4e54524f4c4c455203633123850000000001000000"},
 	} {
 		want, _ := hex.DecodeString(c.hex)
@@ -108,7 +163,9 @@ func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 	switch {
 	case v.Type() == reflect.TypeFor[codec.Tags]():
 		if rapid.Bool().Draw(t, "unknown tag") {
-			v.Set(reflect.ValueOf(codec.Tags{{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)}}))
+			v.Set(reflect.ValueOf(codec.Tags{
+				{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)},
+			}))
 		}
 	case v.Kind() == reflect.Bool:
 		v.SetBool(rapid.Bool().Draw(t, "bool"))
@@ -124,7 +181,8 @@ func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 		v.Set(reflect.ValueOf(rapid.Ptr(rapid.String(), true).Draw(t, "nullable string")))
 	case v.Kind() == reflect.Struct:
 		// Decoding a minimal encoding sets the defaults of the fields that this version lacks.
-		if _, err := codec.Decode(codec.Append(nil, v.Addr().Interface(), version), v.Addr().Interface(), version); err != nil {
+		if _, err := codec.Decode(codec.Append(nil, v.Addr().Interface(), version), v.Addr().Interface(),
+			version); err != nil {
 			t.Fatal(err)
 		}
 		for field, value := range v.Fields() {
@@ -195,7 +253,10 @@ func TestM002_typed_errors(t *testing.T) {
 		{"key 65536+2", append(binary.AppendUvarint([]byte{1}, 65538), good[2:]...), new(*UnknownRecordError)},
 		{"version 1", append([]byte{1, 2, 1}, good[3:]...), new(*RecordVersionError)},
 		{"trailing byte", append(bytes.Clone(good), 0), new(*TrailingBytesError)},
-		{"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...), new(*codec.MalformedError)},
+		{
+			"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...),
+			new(*codec.MalformedError),
+		},
 		{"empty", nil, new(*codec.MalformedError)},
 	} {
 		_, _, err := DecodeRecord(c.b)
@@ -205,7 +266,8 @@ func TestM002_typed_errors(t *testing.T) {
 	}
 	tagged := append(bytes.Clone(good[:len(good)-1]), 1, 7, 2, 0xaa, 0xbb)
 	rec, _, err := DecodeRecord(tagged)
-	if err != nil || !reflect.DeepEqual(rec.(*TopicRecord).Unknown, codec.Tags{{Number: 7, Value: []byte{0xaa, 0xbb}}}) {
+	if err != nil ||
+		!reflect.DeepEqual(rec.(*TopicRecord).Unknown, codec.Tags{{Number: 7, Value: []byte{0xaa, 0xbb}}}) {
 		t.Errorf("%+v %v", rec, err)
 	}
 	if _, err := AppendRecord(nil, &TopicRecord{}, 1); !errors.As(err, new(*RecordVersionError)) {
@@ -235,7 +297,10 @@ func FuzzDecodeRecord(f *testing.F) {
 		}
 	}
 	for _, rec := range []Record{
-		&RegisterBrokerRecord{EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}}, Rack: new("r"), LogDirs: []kafka.UUID{{1}}, CordonedLogDirs: []kafka.UUID{}},
+		&RegisterBrokerRecord{
+			EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}},
+			Rack: new("r"), LogDirs: []kafka.UUID{{1}}, CordonedLogDirs: []kafka.UUID{},
+		},
 		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []kafka.UUID{{1}}},
 		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: codec.Tags{{Number: 77, Value: []byte("x")}}},
 	} {
@@ -246,7 +311,9 @@ func FuzzDecodeRecord(f *testing.F) {
 		f.Add(b)
 	}
 	f.Add(AppendControl(nil, &Voters{Voters: []VotersEntry{{VoterID: 1, Endpoints: []VoterEndpoint{{Name: "n"}}}}}))
-	f.Add(AppendControl(nil, &LeaderChange{Version: 1, Voters: []Voter{{VoterID: 1}}, GrantingVoters: []Voter{{VoterID: 1}}}))
+	f.Add(AppendControl(nil, &LeaderChange{
+		Version: 1, Voters: []Voter{{VoterID: 1}}, GrantingVoters: []Voter{{VoterID: 1}},
+	}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)

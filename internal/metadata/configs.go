@@ -80,7 +80,9 @@ func (d *Delta) replayConfig(r *ConfigRecord) {
 func (i *Image) configRecords(yield func(Record) bool) bool {
 	for resource, values := range i.configs.All() {
 		for name, value := range values.All() {
-			if !yield(&ConfigRecord{ResourceType: resource.Type, ResourceName: resource.Name, Name: name, Value: new(value)}) {
+			if !yield(&ConfigRecord{
+				ResourceType: resource.Type, ResourceName: resource.Name, Name: name, Value: new(value),
+			}) {
 				return false
 			}
 		}

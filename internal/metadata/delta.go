@@ -45,7 +45,10 @@ type TopicChange struct {
 }
 
 func newChanges() Changes {
-	return Changes{Topics: map[kafka.UUID]*TopicChange{}, Brokers: map[int32]bool{}, Controllers: map[int32]bool{}, Configs: map[ConfigResource]bool{}, Quotas: map[string]bool{}}
+	return Changes{
+		Topics: map[kafka.UUID]*TopicChange{}, Brokers: map[int32]bool{}, Controllers: map[int32]bool{},
+		Configs: map[ConfigResource]bool{}, Quotas: map[string]bool{},
+	}
 }
 
 func (c Changes) clone() Changes {
@@ -166,7 +169,8 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		}
 		d.ProducerIDs = true
 		i.nextProducerID = r.NextProducerID
-	case *AccessControlEntryRecord, *RemoveAccessControlEntryRecord, *UserScramCredentialRecord, *RemoveUserScramCredentialRecord, *DelegationTokenRecord, *RemoveDelegationTokenRecord:
+	case *AccessControlEntryRecord, *RemoveAccessControlEntryRecord, *UserScramCredentialRecord,
+		*RemoveUserScramCredentialRecord, *DelegationTokenRecord, *RemoveDelegationTokenRecord:
 		if err := d.replaySecurity(rec); err != "" {
 			return fail("%s", err)
 		}

@@ -158,7 +158,10 @@ func ParseQuorumState(text []byte) (QuorumState, error) {
 		if err := json.Unmarshal(text, &v); err != nil {
 			return QuorumState{}, &QuorumStateError{err.Error()}
 		}
-		return QuorumState{LeaderID: v.LeaderID, LeaderEpoch: v.LeaderEpoch, VotedID: v.VotedID, VotedDirectoryID: v.VotedDirectoryID, DataVersion: 1}, nil
+		return QuorumState{
+			LeaderID: v.LeaderID, LeaderEpoch: v.LeaderEpoch, VotedID: v.VotedID, VotedDirectoryID: v.VotedDirectoryID,
+			DataVersion: 1,
+		}, nil
 	}
 	return QuorumState{}, &QuorumStateError{fmt.Sprintf("data_version is %d, must be 0 or 1", *version.DataVersion)}
 }

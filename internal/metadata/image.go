@@ -118,7 +118,8 @@ func (i *Image) featureRecords(yield func(Record) bool) bool {
 }
 
 func (i *Image) producerIDRecords(yield func(Record) bool) bool {
-	return i.nextProducerID < 0 || yield(&ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: i.nextProducerID})
+	return i.nextProducerID < 0 ||
+		yield(&ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: i.nextProducerID})
 }
 
 // SnapshotError reports a record that could not be encoded for a snapshot.

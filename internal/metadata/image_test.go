@@ -53,20 +53,34 @@ func sampleLog() []Record {
 		&FeatureLevelRecord{Name: FeatureELR, FeatureLevel: 1},
 		&FeatureLevelRecord{Name: FeatureGroup, FeatureLevel: 1},
 		&FeatureLevelRecord{Name: FeatureGroup},
-		&RegisterControllerRecord{ControllerID: 1, IncarnationID: inc, EndPoints: []Endpoint{}, Features: []FeatureRange{}},
+		&RegisterControllerRecord{
+			ControllerID: 1, IncarnationID: inc, EndPoints: []Endpoint{}, Features: []FeatureRange{},
+		},
 		&RegisterControllerRecord{ControllerID: 2, IncarnationID: inc},
 		&UnregisterControllerRecord{ControllerID: 2},
-		&RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, Fenced: true, LogDirs: []kafka.UUID{d1, d2}},
-		&RegisterBrokerRecord{BrokerID: 2, IncarnationID: inc, BrokerEpoch: 8, Fenced: true, LogDirs: []kafka.UUID{tid}},
-		&RegisterBrokerRecord{BrokerID: 3, IncarnationID: inc, BrokerEpoch: 9, Fenced: true, LogDirs: []kafka.UUID{inc}},
+		&RegisterBrokerRecord{
+			BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, Fenced: true, LogDirs: []kafka.UUID{d1, d2},
+		},
+		&RegisterBrokerRecord{
+			BrokerID: 2, IncarnationID: inc, BrokerEpoch: 8, Fenced: true, LogDirs: []kafka.UUID{tid},
+		},
+		&RegisterBrokerRecord{
+			BrokerID: 3, IncarnationID: inc, BrokerEpoch: 9, Fenced: true, LogDirs: []kafka.UUID{inc},
+		},
 		&BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, Fenced: -1},
 		&BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, LogDirs: []kafka.UUID{d1}},
 		&UnfenceBrokerRecord{ID: 2, Epoch: 8},
 		&FenceBrokerRecord{ID: 2, Epoch: 8},
 		&UnregisterBrokerRecord{BrokerID: 3, BrokerEpoch: 9},
 		&TopicRecord{Name: "foo", TopicID: tid},
-		&PartitionRecord{PartitionID: 0, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, Directories: []kafka.UUID{d1, kafka.DirUnassigned}},
-		&PartitionRecord{PartitionID: 1, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, Directories: []kafka.UUID{d1, kafka.DirUnassigned}},
+		&PartitionRecord{
+			PartitionID: 0, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1,
+			Directories: []kafka.UUID{d1, kafka.DirUnassigned},
+		},
+		&PartitionRecord{
+			PartitionID: 1, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1,
+			Directories: []kafka.UUID{d1, kafka.DirUnassigned},
+		},
 		change, elr,
 		&TopicRecord{Name: "bar", TopicID: other},
 		&ConfigRecord{ResourceType: ResourceTopic, ResourceName: "bar", Name: "retention.ms", Value: new("1")},
@@ -75,10 +89,19 @@ func sampleLog() []Record {
 		&ConfigRecord{ResourceType: ResourceTopic, ResourceName: "foo", Name: "of.another.release", Value: new("1")},
 		&ConfigRecord{ResourceType: ResourceBroker, ResourceName: "", Name: "x", Value: new("1")},
 		&ConfigRecord{ResourceType: ResourceBroker, ResourceName: "", Name: "x"},
-		&ClientQuotaRecord{Entity: []QuotaEntity{{EntityType: "user", EntityName: new("a")}, {EntityType: "client-id"}}, Key: "producer_byte_rate", Value: 5},
-		&ClientQuotaRecord{Entity: []QuotaEntity{{EntityType: "client-id"}, {EntityType: "user", EntityName: new("a")}}, Key: "request_percentage", Value: 6},
+		&ClientQuotaRecord{
+			Entity: []QuotaEntity{{EntityType: "user", EntityName: new("a")}, {EntityType: "client-id"}},
+			Key:    "producer_byte_rate", Value: 5,
+		},
+		&ClientQuotaRecord{
+			Entity: []QuotaEntity{{EntityType: "client-id"}, {EntityType: "user", EntityName: new("a")}},
+			Key:    "request_percentage", Value: 6,
+		},
 		&ProducerIDsRecord{BrokerID: 1, BrokerEpoch: 7, NextProducerID: 1000},
-		&AccessControlEntryRecord{ID: seq(0x60), ResourceType: 2, ResourceName: "foo", PatternType: 3, Principal: "User:a", Host: "*", Operation: 3, PermissionType: 3},
+		&AccessControlEntryRecord{
+			ID: seq(0x60), ResourceType: 2, ResourceName: "foo", PatternType: 3, Principal: "User:a", Host: "*",
+			Operation: 3, PermissionType: 3,
+		},
 		&AccessControlEntryRecord{ID: seq(0x70), ResourceType: 2, ResourceName: "foo"},
 		&RemoveAccessControlEntryRecord{ID: seq(0x70)},
 		&UserScramCredentialRecord{Name: "a", Mechanism: 1, Iterations: 4096},
@@ -161,7 +184,9 @@ func TestM006_snapshot_round_trip(t *testing.T) {
 // leader epoch. Missing directories default to DirMigrating.
 func TestReplayPartitionRules(t *testing.T) {
 	t.Parallel()
-	p := newPartition(&PartitionRecord{TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, LeaderEpoch: 4, PartitionEpoch: 6})
+	p := newPartition(&PartitionRecord{
+		TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, LeaderEpoch: 4, PartitionEpoch: 6,
+	})
 	if !reflect.DeepEqual(p.Directories, []kafka.UUID{kafka.DirMigrating, kafka.DirMigrating}) {
 		t.Error("directories", p.Directories)
 	}
@@ -213,7 +238,8 @@ func TestReplayErrors(t *testing.T) {
 			t.Errorf("%s %+v: %v", RecordName(rec), rec, err)
 		}
 	}
-	if err := NewDelta(EmptyImage()).Replay(&FeatureLevelRecord{Name: FeatureKRaftVersion, FeatureLevel: 1}, 0); err != nil {
+	if err := NewDelta(EmptyImage()).Replay(&FeatureLevelRecord{Name: FeatureKRaftVersion, FeatureLevel: 1},
+		0); err != nil {
 		t.Error(err)
 	}
 }
@@ -223,7 +249,8 @@ func TestM042_transactions_are_atomic(t *testing.T) {
 	t.Parallel()
 	base := replayAll(t, EmptyImage(), 0, []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 33}})
 	open := replayAll(t, base, 1, []Record{&BeginTransactionRecord{}, &TopicRecord{Name: "a", TopicID: tid}})
-	if !open.InTransaction() || open.Stable().Topics().Len() != 0 || open.Topics().Len() != 1 || open.Stable().Offset() != 2 {
+	if !open.InTransaction() || open.Stable().Topics().Len() != 0 || open.Topics().Len() != 1 ||
+		open.Stable().Offset() != 2 {
 		t.Error("an open transaction shows")
 	}
 	d := NewDelta(open)
@@ -305,14 +332,18 @@ func TestUUID(t *testing.T) {
 	random := rand.NewChaCha8([32]byte{1})
 	for range 1000 {
 		u := kafka.NewUUID(random)
-		if back, err := kafka.ParseUUID(u.String()); err != nil || back != u || u.Reserved() || bytes.ContainsRune([]byte(u.String()), '-') {
+		if back, err := kafka.ParseUUID(u.String()); err != nil || back != u || u.Reserved() ||
+			bytes.ContainsRune([]byte(u.String()), '-') {
 			t.Fatal(u, back, err)
 		}
 	}
-	if kafka.DirLost.String() != "AAAAAAAAAAAAAAAAAAAAAg" || kafka.DirMigrating.String() != "AAAAAAAAAAAAAAAAAAAAAA" || d1.String() != "ICEiIyQlJicoKSorLC0uLw" {
+	if kafka.DirLost.String() != "AAAAAAAAAAAAAAAAAAAAAg" || kafka.DirMigrating.String() != "AAAAAAAAAAAAAAAAAAAAAA" ||
+		d1.String() != "ICEiIyQlJicoKSorLC0uLw" {
 		t.Error("text forms")
 	}
-	for text, want := range map[string]bool{"AAAAAAAAAAAAAAAAAAAAYw": true, "AAAAAAAAAAAAAAAAAAAAZA": false, "AAAAAAAAAAD__________w": true} {
+	for text, want := range map[string]bool{
+		"AAAAAAAAAAAAAAAAAAAAYw": true, "AAAAAAAAAAAAAAAAAAAAZA": false, "AAAAAAAAAAD__________w": true,
+	} {
 		if u, err := kafka.ParseUUID(text); err != nil || u.Reserved() != want {
 			t.Error(text, u.Reserved(), err)
 		}
@@ -366,12 +397,14 @@ func TestM011_record_versions_by_level(t *testing.T) {
 		level               Level
 		register, partition int16
 	}{{7, 1, 0}, {8, 2, 0}, {16, 2, 0}, {17, 3, 1}, {22, 3, 1}, {23, 3, 2}, {29, 3, 2}, {30, 4, 2}, {33, 4, 2}} {
-		if r, p := c.level.RecordVersion(&RegisterBrokerRecord{}), c.level.RecordVersion(&PartitionRecord{}); r != c.register || p != c.partition {
+		if r, p := c.level.RecordVersion(&RegisterBrokerRecord{}),
+			c.level.RecordVersion(&PartitionRecord{}); r != c.register || p != c.partition {
 			t.Errorf("level %d: %d %d", c.level, r, p)
 		}
 	}
 	for rec, want := range map[*BrokerRegistrationChangeRecord]int16{
-		{Fenced: 1}: 0, {InControlledShutdown: 1}: 1, {LogDirs: []kafka.UUID{d1}}: 2, {CordonedLogDirs: []kafka.UUID{}}: 3,
+		{Fenced: 1}: 0, {InControlledShutdown: 1}: 1, {LogDirs: []kafka.UUID{d1}}: 2,
+		{CordonedLogDirs: []kafka.UUID{}}: 3,
 	} {
 		if got := LevelLatest.RecordVersion(rec); got != want {
 			t.Errorf("%+v at %d", rec, got)

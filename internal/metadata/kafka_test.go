@@ -109,7 +109,8 @@ func TestM010_kafka_log_and_snapshots(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(kafkaDir, "__cluster_metadata-0")
 	img := replayFile(t, filepath.Join(dir, "00000000000000000000.log"))
-	if img.MetadataVersion() != 33 || img.Feature(FeatureGroup) != 1 || img.Feature(FeatureTransaction) != 2 || !img.ELREnabled() {
+	if img.MetadataVersion() != 33 || img.Feature(FeatureGroup) != 1 || img.Feature(FeatureTransaction) != 2 ||
+		!img.ELREnabled() {
 		t.Error("features are not those of a new 4.4 cluster")
 	}
 	if b, ok := img.Broker(1); !ok || !b.Fenced {
@@ -130,7 +131,8 @@ func TestM010_kafka_log_and_snapshots(t *testing.T) {
 	if _, ok := img.ConfigValue(ConfigResource{ResourceTopic, "shapes"}, "message.timestamp.type"); ok {
 		t.Error("a deleted setting is still there")
 	}
-	if v, ok := img.ClientQuota([]QuotaEntity{{EntityType: "user", EntityName: new("alice")}}, "producer_byte_rate"); !ok || v != 1048576 {
+	if v, ok := img.ClientQuota([]QuotaEntity{{EntityType: "user", EntityName: new("alice")}},
+		"producer_byte_rate"); !ok || v != 1048576 {
 		t.Error("alice's quota is", v)
 	}
 	if img.ACLs().Len() != 1 || img.ScramCredentials().Len() != 1 {
@@ -172,10 +174,12 @@ func TestM009_kafka_side_files(t *testing.T) {
 		t.Fatal(err)
 	}
 	m, err := ParseMetaProperties(text)
-	if err != nil || m.Version != 1 || m.ClusterID != "SteleReferenceCluster1" || *m.NodeID != 1 || m.DirectoryID == kafka.ZeroUUID {
+	if err != nil || m.Version != 1 || m.ClusterID != "SteleReferenceCluster1" || *m.NodeID != 1 ||
+		m.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v %v", m, err)
 	}
-	if again, err := ParseMetaProperties(m.Format()); err != nil || again.DirectoryID != m.DirectoryID || *again.NodeID != 1 {
+	if again, err := ParseMetaProperties(m.Format()); err != nil || again.DirectoryID != m.DirectoryID ||
+		*again.NodeID != 1 {
 		t.Fatalf("%+v %v", again, err)
 	}
 	text, err = os.ReadFile(filepath.Join(kafkaDir, "__cluster_metadata-0", "quorum-state"))

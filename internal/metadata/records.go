@@ -321,10 +321,14 @@ var schemas = func() map[int16]*schema {
 	}{
 		{&RegisterBrokerRecord{}, 4}, {&UnregisterBrokerRecord{}, 0}, {&TopicRecord{}, 0}, {&PartitionRecord{}, 2},
 		{&ConfigRecord{}, 0}, {&PartitionChangeRecord{}, 2}, {&FenceBrokerRecord{}, 0}, {&UnfenceBrokerRecord{}, 0},
-		{&RemoveTopicRecord{}, 0}, {&DelegationTokenRecord{}, 0}, {&UserScramCredentialRecord{}, 0}, {&FeatureLevelRecord{}, 0},
-		{&ClientQuotaRecord{}, 0}, {&ProducerIDsRecord{}, 0}, {&BrokerRegistrationChangeRecord{}, 3}, {&AccessControlEntryRecord{}, 0},
-		{&RemoveAccessControlEntryRecord{}, 0}, {&NoOpRecord{}, 0}, {&ZkMigrationStateRecord{}, 0}, {&RemoveUserScramCredentialRecord{}, 0},
-		{&BeginTransactionRecord{}, 0}, {&EndTransactionRecord{}, 0}, {&AbortTransactionRecord{}, 0}, {&RemoveDelegationTokenRecord{}, 0},
+		{&RemoveTopicRecord{}, 0}, {&DelegationTokenRecord{}, 0}, {&UserScramCredentialRecord{}, 0},
+		{&FeatureLevelRecord{}, 0},
+		{&ClientQuotaRecord{}, 0}, {&ProducerIDsRecord{}, 0}, {&BrokerRegistrationChangeRecord{}, 3},
+		{&AccessControlEntryRecord{}, 0},
+		{&RemoveAccessControlEntryRecord{}, 0}, {&NoOpRecord{}, 0}, {&ZkMigrationStateRecord{}, 0},
+		{&RemoveUserScramCredentialRecord{}, 0},
+		{&BeginTransactionRecord{}, 0}, {&EndTransactionRecord{}, 0}, {&AbortTransactionRecord{}, 0},
+		{&RemoveDelegationTokenRecord{}, 0},
 		{&RegisterControllerRecord{}, 0}, {&ClearELRRecord{}, 0}, {&UnregisterControllerRecord{}, 0},
 	} {
 		t := reflect.TypeOf(s.rec).Elem()

@@ -52,9 +52,12 @@ func (p *Partition) Directory(broker int32) (kafka.UUID, bool) {
 // Record returns the record that recreates the partition.
 func (p *Partition) Record(topic kafka.UUID) *PartitionRecord {
 	return &PartitionRecord{
-		PartitionID: p.ID, TopicID: topic, Replicas: p.Replicas, ISR: p.ISR, RemovingReplicas: p.RemovingReplicas, AddingReplicas: p.AddingReplicas,
-		Leader: p.Leader, LeaderRecoveryState: p.RecoveryState, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch,
-		Directories: p.Directories, EligibleLeaderReplicas: nilIfEmpty(p.ELR), LastKnownELR: nilIfEmpty(p.LastKnownELR),
+		PartitionID: p.ID, TopicID: topic, Replicas: p.Replicas, ISR: p.ISR, RemovingReplicas: p.RemovingReplicas,
+		AddingReplicas: p.AddingReplicas,
+		Leader:         p.Leader, LeaderRecoveryState: p.RecoveryState, LeaderEpoch: p.LeaderEpoch,
+		PartitionEpoch: p.PartitionEpoch,
+		Directories:    p.Directories, EligibleLeaderReplicas: nilIfEmpty(p.ELR),
+		LastKnownELR: nilIfEmpty(p.LastKnownELR),
 	}
 }
 
@@ -108,8 +111,10 @@ func (i *Image) Partition(topic string, partition int32) (*Partition, bool) {
 func newPartition(r *PartitionRecord) *Partition {
 	return &Partition{
 		ID: r.PartitionID, Replicas: r.Replicas, Directories: directoriesFor(r.Replicas, r.Directories), ISR: r.ISR,
-		RemovingReplicas: r.RemovingReplicas, AddingReplicas: r.AddingReplicas, ELR: r.EligibleLeaderReplicas, LastKnownELR: r.LastKnownELR,
-		Leader: r.Leader, LeaderEpoch: r.LeaderEpoch, PartitionEpoch: r.PartitionEpoch, RecoveryState: r.LeaderRecoveryState,
+		RemovingReplicas: r.RemovingReplicas, AddingReplicas: r.AddingReplicas, ELR: r.EligibleLeaderReplicas,
+		LastKnownELR: r.LastKnownELR,
+		Leader:       r.Leader, LeaderEpoch: r.LeaderEpoch, PartitionEpoch: r.PartitionEpoch,
+		RecoveryState: r.LeaderRecoveryState,
 	}
 }
 
@@ -158,7 +163,9 @@ func (p *Partition) Change(r *PartitionChangeRecord) *Partition {
 
 // NewPartitionChange returns a change record with every field set to "no change".
 func NewPartitionChange(topic kafka.UUID, partition int32) *PartitionChangeRecord {
-	return &PartitionChangeRecord{TopicID: topic, PartitionID: partition, Leader: LeaderUnchanged, LeaderRecoveryState: -1}
+	return &PartitionChangeRecord{
+		TopicID: topic, PartitionID: partition, Leader: LeaderUnchanged, LeaderRecoveryState: -1,
+	}
 }
 
 func (i *Image) topicRecords(yield func(Record) bool) bool {
@@ -186,7 +193,9 @@ func (d *Delta) replayTopics(rec Record) string {
 		if name, ok := i.topicNames.Get(r.TopicID); ok {
 			return fmt.Sprintf("id %s is taken by topic %s", r.TopicID, name)
 		}
-		i.topics = i.topics.Set(r.Name, &Topic{ID: r.TopicID, Name: r.Name, partitions: newOrderedMap[int32, *Partition]()})
+		i.topics = i.topics.Set(r.Name, &Topic{
+			ID: r.TopicID, Name: r.Name, partitions: newOrderedMap[int32, *Partition](),
+		})
 		i.topicNames = i.topicNames.Set(r.TopicID, r.Name)
 		d.topic(r.TopicID, r.Name).Created = true
 	case *PartitionRecord:

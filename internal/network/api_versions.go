@@ -26,14 +26,17 @@ type Features struct {
 var softwarePattern = regexp.MustCompile(`^[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?$`)
 
 func (s *Server) apiVersions() Handler {
-	return Handler{Key: wire.KeyApiVersions, Scopes: wire.ScopeBroker | wire.ScopeController, Handle: s.handleApiVersions}
+	return Handler{
+		Key: wire.KeyApiVersions, Scopes: wire.ScopeBroker | wire.ScopeController, Handle: s.handleApiVersions,
+	}
 }
 
 func (s *Server) handleApiVersions(r *Request) Response {
 	req := r.Msg.(*kmsg.ApiVersionsRequest)
 	resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
 	if r.Version >= 3 {
-		if !softwarePattern.MatchString(req.ClientSoftwareName) || !softwarePattern.MatchString(req.ClientSoftwareVersion) {
+		if !softwarePattern.MatchString(req.ClientSoftwareName) ||
+			!softwarePattern.MatchString(req.ClientSoftwareVersion) {
 			resp.ErrorCode = kerr.InvalidRequest.Code
 			return Reply(resp)
 		}

@@ -47,7 +47,10 @@ func recordedFeatures(t *testing.T) Features {
 	if err := resp.ReadFrom(recorded(t, "ApiVersions-broker-v4")[4:]); err != nil {
 		t.Fatal(err)
 	}
-	return Features{Supported: resp.SupportedFeatures, Finalized: resp.FinalizedFeatures, FinalizedEpoch: resp.FinalizedFeaturesEpoch}
+	return Features{
+		Supported: resp.SupportedFeatures, Finalized: resp.FinalizedFeatures,
+		FinalizedEpoch: resp.FinalizedFeaturesEpoch,
+	}
 }
 
 // With every API registered, ApiVersions responses equal Kafka's byte for byte on both listener types: all versions, an
@@ -60,7 +63,8 @@ func TestApiVersionsMatchesKafka(t *testing.T) {
 			{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker},
 			{Name: "CONTROLLER", Address: "127.0.0.1:0", Scope: wire.ScopeController},
 		},
-		Handlers: everything(), ClusterID: "SteleReferenceCluster1", NodeID: 1, Features: func() Features { return features },
+		Handlers: everything(), ClusterID: "SteleReferenceCluster1", NodeID: 1,
+		Features: func() Features { return features },
 	})
 	for listener, name := range map[string]string{"PLAINTEXT": "broker", "CONTROLLER": "controller"} {
 		c := dialRaw(t, s.Addr(listener).String())

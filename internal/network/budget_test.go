@@ -61,7 +61,8 @@ func TestBudgetPreemptsLongPollsAtOnceAndOthersLater(t *testing.T) {
 			holder, start := b.grant(1), time.Now()
 			holder.try(1)
 			holder.preemptible(longPoll, func() { go holder.release() })
-			if err := b.grant(1).take(t.Context(), 1, noCheck); err != nil || time.Since(start).Truncate(time.Second) != want {
+			if err := b.grant(1).take(t.Context(), 1, noCheck); err != nil ||
+				time.Since(start).Truncate(time.Second) != want {
 				t.Errorf("long poll %v: %v after %v, want %v", longPoll, err, time.Since(start), want)
 			}
 		})
@@ -120,7 +121,8 @@ func TestCostCoversDecodedSize(t *testing.T) {
 					worst, worstName = ratio, api.Name+" "+name
 				}
 				if made+int64(len(body)) > cost {
-					t.Errorf("%s %d, %s: %d bytes make %d, the budget takes %d", api.Name, v, name, len(body), made, cost)
+					t.Errorf("%s %d, %s: %d bytes make %d, the budget takes %d", api.Name, v, name, len(body), made,
+						cost)
 				}
 			}
 		}
@@ -266,7 +268,8 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 // A raft request with the largest metadata batch (8 MB) is admitted under any memory setting, and its charge covers its
 // decoded size.
 func TestQuorumPeerIsNeverTooCostly(t *testing.T) {
-	if cost, err := decodeCost(wire.KeyQuorumPeer, 9<<20, DefaultRequestMemory); err != nil || cost > DefaultRequestMemory/2 {
+	if cost, err := decodeCost(wire.KeyQuorumPeer, 9<<20, DefaultRequestMemory); err != nil ||
+		cost > DefaultRequestMemory/2 {
 		t.Errorf("9 MB: %d, %v", cost, err)
 	}
 	if _, err := decodeCost(wire.KeyQuorumPeer, 9<<20, 1<<20); err != nil {

@@ -238,7 +238,8 @@ func (c *conn) next() (size int, key int16, err error) {
 		if c.handling.Err() != nil {
 			return 0, 0, context.Cause(c.handling)
 		}
-		if c.r.Buffered() < peekBytes && c.readBy(now, idleSince.Add(c.srv.opts.MaxIdle), c.srv.opts.MaxIdle) && c.handling.Err() != nil {
+		if c.r.Buffered() < peekBytes && c.readBy(now, idleSince.Add(c.srv.opts.MaxIdle), c.srv.opts.MaxIdle) &&
+			c.handling.Err() != nil {
 			continue // the deadline that drain set may just have been overwritten
 		}
 		head, err := c.r.Peek(wire.FrameSizeBytes)
@@ -329,7 +330,8 @@ func (c *conn) enter(produce bool) (muted time.Duration, ok bool) {
 		return wait, false
 	}
 	if c.inFlight > 0 {
-		overlap := produce && (c.onlyProduce || mutantProduceOvertakes) && c.inFlight < c.srv.opts.MaxInFlight && c.held < c.srv.opts.MaxInFlightBytes
+		overlap := produce && (c.onlyProduce || mutantProduceOvertakes) && c.inFlight < c.srv.opts.MaxInFlight &&
+			c.held < c.srv.opts.MaxInFlightBytes
 		if !overlap {
 			return 0, false
 		}

@@ -78,7 +78,8 @@ func dialRaw(t testing.TB, addr string) *rawClient {
 
 func frame(req kmsg.Request, corr int32) []byte {
 	return wire.AppendFrame(nil, func(b []byte) []byte {
-		return req.AppendTo(wire.AppendRequestHeader(b, req.Key(), req.GetVersion(), corr, kmsg.StringPtr("test"), req.IsFlexible()))
+		return req.AppendTo(wire.AppendRequestHeader(b, req.Key(), req.GetVersion(), corr, kmsg.StringPtr("test"),
+			req.IsFlexible()))
 	})
 }
 
@@ -129,7 +130,9 @@ func metadataRequest() *kmsg.MetadataRequest {
 func produceRequest(acks int16) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version, req.Acks = 9, acks
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("r")}}},
+	}
 	return req
 }
 
@@ -299,9 +302,13 @@ func waitFor(t testing.TB, what string, ok func() bool) {
 // Unknown API keys and versions, and oversized, short or malformed frames, close the connection without a response.
 func TestRejectedRequestsCloseTheConnection(t *testing.T) {
 	t.Parallel()
-	_, addr := start(t, Options{MaxRequest: 1 << 20, Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce)}})
+	_, addr := start(t, Options{
+		MaxRequest: 1 << 20, Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce)},
+	})
 	header := func(key, version int16) []byte {
-		return wire.AppendFrame(nil, func(b []byte) []byte { return wire.AppendRequestHeader(b, key, version, 1, nil, false) })
+		return wire.AppendFrame(nil, func(b []byte) []byte {
+			return wire.AppendRequestHeader(b, key, version, 1, nil, false)
+		})
 	}
 	for name, b := range map[string][]byte{
 		"unknown key":            header(1000, 0),
@@ -332,7 +339,15 @@ func TestRejectedRequestsCloseTheConnection(t *testing.T) {
 // unaffected.
 func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 	t.Parallel()
-	s, addr := start(t, Options{Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce), {Key: 1, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) }}}})
+	s, addr := start(t, Options{
+		Handlers: []Handler{
+			metadataHandler(okMetadata), produceHandler(okProduce),
+			{
+				Key: 1, Scopes: wire.ScopeBroker,
+				Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) },
+			},
+		},
+	})
 	request := func(key, version int16, flexible bool, body ...byte) []byte {
 		return wire.AppendFrame(nil, func(b []byte) []byte {
 			return append(wire.AppendRequestHeader(b, key, version, 1, nil, flexible), body...)
@@ -350,9 +365,11 @@ func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 			"header tag count": wire.AppendFrame(nil, func(b []byte) []byte {
 				return append(wire.AppendRequestHeader(b, 3, 9, 1, nil, false), 0xff, 0xff, 0xff, 0xff, 0x0f)
 			}),
-			"produce partitions": request(0, 3, false, 0xff, 0xff, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 1, 't', 0x7f, 0xff, 0xff, 0xff),
-			"produce records":    request(0, 9, true, 0, 0, 1, 0, 0, 0, 1, 2, 2, 't', 2, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f),
-			"fetch topics":       request(1, 11, false, append(make([]byte, 25), 0x7f, 0xff, 0xff, 0xff)...),
+			"produce partitions": request(0, 3, false, 0xff, 0xff, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 1, 't', 0x7f, 0xff,
+				0xff, 0xff),
+			"produce records": request(0, 9, true, 0, 0, 1, 0, 0, 0, 1, 2, 2, 't', 2, 0, 0, 0, 0, 0xff, 0xff, 0xff,
+				0xff, 0x0f),
+			"fetch topics": request(1, 11, false, append(make([]byte, 25), 0x7f, 0xff, 0xff, 0xff)...),
 		} {
 			c := dialRaw(t, addr)
 			c.send(b)
@@ -371,16 +388,17 @@ func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 func TestPanicClosesOneConnection(t *testing.T) {
 	t.Parallel()
 	var now atomic.Bool
-	s, addr := start(t, Options{Logger: slog.New(slog.DiscardHandler), Handlers: []Handler{metadataHandler(func(r *Request) Response {
-		if now.Load() {
-			panic("on purpose")
-		}
-		return okMetadata(r)
-	}), produceHandler(func(r *Request) Response {
-		done := make(chan struct{})
-		close(done)
-		return Later(done, func() Response { panic("on purpose, later") })
-	})}})
+	s, addr := start(t, Options{Logger: slog.New(slog.DiscardHandler),
+		Handlers: []Handler{metadataHandler(func(r *Request) Response {
+			if now.Load() {
+				panic("on purpose")
+			}
+			return okMetadata(r)
+		}), produceHandler(func(r *Request) Response {
+			done := make(chan struct{})
+			close(done)
+			return Later(done, func() Response { panic("on purpose, later") })
+		})}})
 	other := dialRaw(t, addr)
 	other.send(frame(metadataRequest(), 1))
 	other.wantResponse(1)
@@ -403,7 +421,10 @@ func TestPanicClosesOneConnection(t *testing.T) {
 func TestIdleConnectionsAreClosed(t *testing.T) {
 	t.Parallel()
 	gate := make(chan struct{})
-	_, addr := start(t, Options{MaxIdle: 400 * time.Millisecond, Handlers: []Handler{metadataHandler(func(r *Request) Response { <-gate; return okMetadata(r) })}})
+	_, addr := start(t, Options{
+		MaxIdle:  400 * time.Millisecond,
+		Handlers: []Handler{metadataHandler(func(r *Request) Response { <-gate; return okMetadata(r) })},
+	})
 	waiting := dialRaw(t, addr)
 	waiting.send(frame(metadataRequest(), 1))
 	for _, part := range [][]byte{nil, {0, 0}, frame(metadataRequest(), 1)[:14]} {
@@ -480,7 +501,9 @@ func TestConnectionLimits(t *testing.T) {
 		"max.connections":        {Limits: &config.ConnectionLimits{Total: 2, PerIP: 9}},
 		"file descriptors":       {MaxSockets: 2},
 		"max.connections.per.ip": {Limits: &config.ConnectionLimits{Total: 9, PerIP: 2}},
-		"overrides":              {Limits: &config.ConnectionLimits{Total: 9, PerIP: 1, ByIP: map[string]int{"127.0.0.1": 2}}},
+		"overrides": {
+			Limits: &config.ConnectionLimits{Total: 9, PerIP: 1, ByIP: map[string]int{"127.0.0.1": 2}},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -506,7 +529,9 @@ func TestConnectionLimits(t *testing.T) {
 func TestMutingLosesNothing(t *testing.T) {
 	t.Parallel()
 	const mute = 200 * time.Millisecond
-	_, addr := start(t, Options{Handlers: []Handler{metadataHandler(func(r *Request) Response { return okMetadata(r).Muting(mute) })}})
+	_, addr := start(t, Options{
+		Handlers: []Handler{metadataHandler(func(r *Request) Response { return okMetadata(r).Muting(mute) })},
+	})
 	c := dialRaw(t, addr)
 	begin := time.Now()
 	c.send(append(append(frame(metadataRequest(), 1), frame(metadataRequest(), 2)...), frame(metadataRequest(), 3)...))
@@ -527,7 +552,11 @@ func TestShutdown(t *testing.T) {
 	started := make(chan struct{}, 2)
 	stuck := make(chan struct{})
 	s, addr := start(t, Options{Handlers: []Handler{
-		metadataHandler(func(r *Request) Response { started <- struct{}{}; <-r.Context().Done(); return okMetadata(r) }),
+		metadataHandler(func(r *Request) Response {
+			started <- struct{}{}
+			<-r.Context().Done()
+			return okMetadata(r)
+		}),
 		produceHandler(func(r *Request) Response {
 			started <- struct{}{}
 			return Later(stuck, func() Response { return okProduce(r) })
@@ -608,20 +637,27 @@ func TestFetchFromFiles(t *testing.T) {
 	}
 	defer f.Close()
 	var released atomic.Int32
-	_, addr := start(t, Options{Handlers: []Handler{{Key: 1, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response {
-		p := &r.Fetch.Topics[0].Partitions[0]
-		var file wire.File = diskFile{f}
-		if p.Partition == 1 {
-			file = bytesFile{bytes.NewReader(content)}
-		}
-		out := wire.FetchResponsePartition{Range: wire.FileRange{File: file, Position: p.FetchOffset, Length: int(p.PartitionMaxBytes)}}
-		response := wire.FetchResponse{Version: r.Version, Topics: []wire.FetchResponseTopic{{Topic: "t", Partitions: []wire.FetchResponsePartition{out, out}}}}
-		segs, err := response.Append(r.CorrelationID)
-		if err != nil {
-			return CloseConnection(err)
-		}
-		return ReplySegments(segs, func() { released.Add(1) })
-	}}}})
+	_, addr := start(t, Options{Handlers: []Handler{{Key: 1, Scopes: wire.ScopeBroker,
+		Handle: func(r *Request) Response {
+			p := &r.Fetch.Topics[0].Partitions[0]
+			var file wire.File = diskFile{f}
+			if p.Partition == 1 {
+				file = bytesFile{bytes.NewReader(content)}
+			}
+			out := wire.FetchResponsePartition{
+				Range: wire.FileRange{File: file, Position: p.FetchOffset, Length: int(p.PartitionMaxBytes)},
+			}
+			response := wire.FetchResponse{
+				Version: r.Version, Topics: []wire.FetchResponseTopic{
+					{Topic: "t", Partitions: []wire.FetchResponsePartition{out, out}},
+				},
+			}
+			segs, err := response.Append(r.CorrelationID)
+			if err != nil {
+				return CloseConnection(err)
+			}
+			return ReplySegments(segs, func() { released.Add(1) })
+		}}}})
 	ask := func(c *rawClient, partition int32, at, n int) {
 		req := kmsg.NewPtrFetchRequest()
 		req.Version = 11
@@ -668,7 +704,10 @@ func FuzzConnection(f *testing.F) {
 	f.Add(frame(metadataRequest(), 1))
 	f.Add(append(frame(produceRequest(1), 1), frame(metadataRequest(), 2)...))
 	f.Add([]byte{0, 0, 0, 20, 0, 18, 0, 99, 0, 0, 0, 1, 0xff, 0xff, 0})
-	s, addr := start(f, Options{MaxRequest: 1 << 20, MaxIdle: time.Second, Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce)}})
+	s, addr := start(f, Options{
+		MaxRequest: 1 << 20, MaxIdle: time.Second,
+		Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce)},
+	})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c := dialRaw(t, addr)
 		_, _ = c.Write(b) // the server may close early

@@ -268,7 +268,8 @@ func (c *conn) run(r *Request) (resp Response) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.srv.metrics.panics.Add(1)
-			c.srv.log.Error("handler panicked, closing its connection", "api", kmsg.NameForKey(r.Key), "version", r.Version,
+			c.srv.log.Error("handler panicked, closing its connection", "api", kmsg.NameForKey(r.Key),
+				"version", r.Version,
 				"client", c.remote, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 			resp = CloseConnection(errPanicked)
 		}
@@ -280,7 +281,8 @@ func (c *conn) finish(r *Request, resp Response) (out Response) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.srv.metrics.panics.Add(1)
-			c.srv.log.Error("response callback panicked, closing its connection", "api", kmsg.NameForKey(r.Key), "version", r.Version,
+			c.srv.log.Error("response callback panicked, closing its connection", "api", kmsg.NameForKey(r.Key),
+				"version", r.Version,
 				"client", c.remote, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 			out = CloseConnection(errPanicked)
 		}

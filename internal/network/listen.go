@@ -33,11 +33,15 @@ type ListenError struct {
 func (e *ListenError) Error() string {
 	switch {
 	case errors.Is(e.Err, syscall.EADDRINUSE):
-		return fmt.Sprintf("listener %s: %s is in use by another process; stop it, or give the listener another port in listeners", e.Listener, e.Address)
+		return fmt.Sprintf(
+			"listener %s: %s is in use by another process; stop it, or give the listener another port in listeners",
+			e.Listener, e.Address)
 	case errors.Is(e.Err, syscall.EADDRNOTAVAIL):
-		return fmt.Sprintf("listener %s: %s is not an address of this machine; bind one that is in listeners, and name the one clients use in advertised.listeners", e.Listener, e.Address)
+		return fmt.Sprintf("listener %s: %s is not an address of this machine; bind one that is in listeners, and name the one clients use in advertised.listeners",
+			e.Listener, e.Address)
 	case errors.Is(e.Err, syscall.EACCES):
-		return fmt.Sprintf("listener %s: no permission to bind %s; ports below 1024 need privileges", e.Listener, e.Address)
+		return fmt.Sprintf("listener %s: no permission to bind %s; ports below 1024 need privileges", e.Listener,
+			e.Address)
 	}
 	return fmt.Sprintf("listener %s: cannot listen on %s: %v", e.Listener, e.Address, e.Err)
 }
@@ -102,7 +106,8 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	s.mu.Unlock()
 	if limit != "" {
 		s.metrics.connectionRejected(limit)
-		s.logConnection(slog.LevelInfo, "connection rejected", "listener", ln.name, "client", c.remote, "limit", limit, "value", value)
+		s.logConnection(slog.LevelInfo, "connection rejected", "listener", ln.name, "client", c.remote, "limit", limit,
+			"value", value)
 		c.kill(errShutdown)
 		_ = nc.Close() // nothing was written
 		return

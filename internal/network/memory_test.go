@@ -28,7 +28,9 @@ func TestMemoryStaysWithinItsBudget(t *testing.T) {
 	}})
 	produce := kmsg.NewPtrProduceRequest()
 	produce.Version, produce.Acks = 9, 1
-	produce.Topics = []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 4<<20)}}}}
+	produce.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 4<<20)}}},
+	}
 	honest := frame(produce, 1)
 	claim := append(binary.BigEndian.AppendUint32(nil, 100<<20), make([]byte, 8)...)
 	binary.BigEndian.PutUint16(claim[6:], 9) // Produce 9

@@ -79,13 +79,21 @@ func (s *Server) Stats() Stats {
 var catalog telemetry.Catalog
 
 var (
-	metricConnections = catalog.Gauge("stele_connections", "Open connections.", "kafka.server:type=socket-server-metrics connection-count")
-	metricMemory      = catalog.Gauge("stele_request_memory_bytes", "Memory taken from the request budget (queued.max.request.bytes).", "")
-	metricPanics      = catalog.Counter("stele_handler_panics_total", "Handler panics; each closes one connection.", "")
-	metricAccepted    = catalog.Counter("stele_connections_accepted_total", "Connections accepted, by listener.", "kafka.server:type=socket-server-metrics connection-creation-total")
-	metricRejected    = catalog.Counter("stele_connections_refused_total", "Connections rejected, by the limit that they exceeded.", "")
-	metricRequests    = catalog.Histogram("stele_request_seconds", "Time from receiving a request to sending its response, including waits for records or replication, by API.", "kafka.network:type=RequestMetrics,name=TotalTimeMs (and RequestsPerSec)")
-	metricSoftware    = catalog.Counter("stele_client_software_total", "Connections by client software name and version (KIP-511); unknown if the client sent none.", "kafka.server:type=socket-server-metrics connections by clientSoftwareName, clientSoftwareVersion")
+	metricConnections = catalog.Gauge("stele_connections", "Open connections.",
+		"kafka.server:type=socket-server-metrics connection-count")
+	metricMemory = catalog.Gauge("stele_request_memory_bytes",
+		"Memory taken from the request budget (queued.max.request.bytes).", "")
+	metricPanics   = catalog.Counter("stele_handler_panics_total", "Handler panics; each closes one connection.", "")
+	metricAccepted = catalog.Counter("stele_connections_accepted_total", "Connections accepted, by listener.",
+		"kafka.server:type=socket-server-metrics connection-creation-total")
+	metricRejected = catalog.Counter("stele_connections_refused_total",
+		"Connections rejected, by the limit that they exceeded.", "")
+	metricRequests = catalog.Histogram("stele_request_seconds",
+		"Time from receiving a request to sending its response, including waits for records or replication, by API.",
+		"kafka.network:type=RequestMetrics,name=TotalTimeMs (and RequestsPerSec)")
+	metricSoftware = catalog.Counter("stele_client_software_total",
+		"Connections by client software name and version (KIP-511); unknown if the client sent none.",
+		"kafka.server:type=socket-server-metrics connections by clientSoftwareName, clientSoftwareVersion")
 )
 
 // Metrics returns the metrics that Collect may emit.

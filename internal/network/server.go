@@ -34,20 +34,23 @@ type Options struct {
 	IsBroker func(wire.BrokerIdentity) bool
 	// MaxResponse limits the memory of one describe or list response, in bytes. It is at least RequestMemory.
 	MaxResponse int64
-	// CollectGarbage allows forced garbage collections between large requests. Set it only if the node owns the process.
+	// CollectGarbage allows forced garbage collections between large requests. Set it only if the node owns the
+	// process.
 	CollectGarbage bool
 	// BudgetSize, in bytes, scales the budgets without changing the largest request; default RequestMemory.
 	BudgetSize int64
 
-	MaxRequest                int                      // socket.request.max.bytes
-	RequestMemory             int64                    // queued.max.request.bytes; 0 or less: DefaultRequestMemory
-	MaxIdle                   time.Duration            // connections.max.idle.ms; default 10 minutes, negative for no limit
-	Limits                    *config.ConnectionLimits // static connection limits; nil for none
-	MaxSockets                int                      // connections that the file descriptor limit allows; 0 for no limit
-	ReceiveBuffer, SendBuffer int                      // socket.{receive,send}.buffer.bytes; 0: sized by the kernel
-	WriteTimeout              time.Duration            // timeout for a stalled write; default 30 s
-	MaxInFlight               int                      // Produce requests per connection; default 64
-	MaxInFlightBytes          int                      // unappended bytes per connection; default 8 MiB
+	MaxRequest    int   // socket.request.max.bytes
+	RequestMemory int64 // queued.max.request.bytes; 0 or less: DefaultRequestMemory
+	// connections.max.idle.ms; default 10 minutes, negative for no limit
+	MaxIdle time.Duration
+	Limits  *config.ConnectionLimits // static connection limits; nil for none
+	// connections that the file descriptor limit allows; 0 for no limit
+	MaxSockets                int
+	ReceiveBuffer, SendBuffer int           // socket.{receive,send}.buffer.bytes; 0: sized by the kernel
+	WriteTimeout              time.Duration // timeout for a stalled write; default 30 s
+	MaxInFlight               int           // Produce requests per connection; default 64
+	MaxInFlightBytes          int           // unappended bytes per connection; default 8 MiB
 	// Listen opens a socket; the default is net.Listen. Simulators supply an in-memory network.
 	Listen func(network, address string) (net.Listener, error)
 }
@@ -174,7 +177,10 @@ func (s *Server) Start() error {
 			s.listeners = nil
 			return &ListenError{Listener: l.Name, Address: l.Address, Err: err}
 		}
-		s.listeners = append(s.listeners, &listener{name: l.Name, scope: l.Scope, protected: l.Protected, dedicated: l.Dedicated, handlers: s.handlersFor(l.Scope), l: nl})
+		s.listeners = append(s.listeners, &listener{
+			name: l.Name, scope: l.Scope, protected: l.Protected, dedicated: l.Dedicated,
+			handlers: s.handlersFor(l.Scope), l: nl,
+		})
 	}
 	for _, ln := range s.listeners {
 		s.accepting.Go(func() { s.accept(ln) })

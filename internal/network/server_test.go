@@ -62,7 +62,10 @@ func TestAdminClientReadsVersions(t *testing.T) {
 		resp.ControllerID = 1
 		return Reply(resp)
 	})
-	server = New(Options{Listeners: []Listener{{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker}}, Handlers: []Handler{handler}})
+	server = New(Options{
+		Listeners: []Listener{{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker}},
+		Handlers:  []Handler{handler},
+	})
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}

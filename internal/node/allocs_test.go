@@ -54,7 +54,8 @@ func startRaw(tb testing.TB, topic string, partitions int32) *rawNode {
 	tb.Cleanup(func() { nc.Close() })
 	r := &rawNode{tb: tb, nc: nc, response: make([]byte, 4<<20)}
 	first := produceFrame(tb, topic, partitions, 1, record.None)
-	for deadline := time.Now().Add(10 * time.Second); r.code(topic, r.request(first)) == kerr.UnknownTopicOrPartition.Code; {
+	for deadline := time.Now().Add(10 * time.Second); r.code(topic,
+		r.request(first)) == kerr.UnknownTopicOrPartition.Code; {
 		if time.Now().After(deadline) {
 			tb.Fatal("the topic does not appear")
 		}
@@ -85,7 +86,8 @@ func produceFrame(tb testing.TB, topic string, partitions int32, records int, co
 	tb.Helper()
 	builder := record.NewBuilder(record.BuilderOptions{Codec: codec, Level: record.DefaultLevel})
 	for i := range records {
-		if err := builder.Append(time.Now().UnixMilli(), fmt.Appendf(nil, "key-%d", i), fmt.Appendf(nil, "value %d of many, and it goes on for a while", i), nil); err != nil {
+		if err := builder.Append(time.Now().UnixMilli(), fmt.Appendf(nil, "key-%d", i),
+			fmt.Appendf(nil, "value %d of many, and it goes on for a while", i), nil); err != nil {
 			tb.Fatal(err)
 		}
 	}
@@ -143,7 +145,8 @@ func TestProduceAllocatesNothingPerRecord(t *testing.T) {
 			allocs = append(allocs, n)
 		}
 		if allocs[2] > allocs[0]+10 || allocs[2] > allocsBound {
-			t.Errorf("codec %d: a request with 10000 records takes %.0f allocations, one with a single record %.0f", codec, allocs[2], allocs[0])
+			t.Errorf("codec %d: a request with 10000 records takes %.0f allocations, one with a single record %.0f",
+				codec, allocs[2], allocs[0])
 		}
 	}
 }
@@ -176,7 +179,10 @@ func BenchmarkProduce(b *testing.B) {
 		partitions int32
 		records    int
 		codec      record.Codec
-	}{{1, 1, record.None}, {1, 1000, record.None}, {1, 1000, record.LZ4}, {1, 1000, record.Zstd}, {100, 10, record.None}} {
+	}{
+		{1, 1, record.None}, {1, 1000, record.None}, {1, 1000, record.LZ4}, {1, 1000, record.Zstd},
+		{100, 10, record.None},
+	} {
 		b.Run(fmt.Sprintf("partitions=%d/records=%d/codec=%d", c.partitions, c.records, c.codec), func(b *testing.B) {
 			const topic = "t"
 			r := startRaw(b, topic, c.partitions)

@@ -48,7 +48,8 @@ func (d *denyOne) set(denied ...denial) {
 func authorizedNode(t *testing.T, d *denyOne) (broker, controller *wire.Conn) {
 	t.Helper()
 	c, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: []string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "http.listen=",
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1",
+		"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "http.listen=",
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -110,7 +111,9 @@ func TestEveryAPIAsksTheAuthorizer(t *testing.T) {
 
 	served := map[int16]bool{}
 	security := securityAuthorization()
-	for listener, cases := range map[*wire.Conn][]authorizationCase{broker: append(brokerAuthorization(), security...), controller: append(controllerAuthorization(), security...)} {
+	for listener, cases := range map[*wire.Conn][]authorizationCase{
+		broker: append(brokerAuthorization(), security...), controller: append(controllerAuthorization(), security...),
+	} {
 		for _, c := range cases {
 			served[c.request().Key()] = true
 			d.set(c.denied...)
@@ -118,7 +121,10 @@ func TestEveryAPIAsksTheAuthorizer(t *testing.T) {
 				t.Errorf("%s with %v denied: code %d, want %s", c.name, c.denied, got, c.want.Message)
 			}
 			d.set(somethingElse)
-			if got := c.code(request(listener, c.request())); slices.Contains([]int16{kerr.TopicAuthorizationFailed.Code, kerr.GroupAuthorizationFailed.Code, kerr.ClusterAuthorizationFailed.Code, kerr.TransactionalIDAuthorizationFailed.Code}, got) {
+			if got := c.code(request(listener, c.request())); slices.Contains([]int16{
+				kerr.TopicAuthorizationFailed.Code, kerr.GroupAuthorizationFailed.Code,
+				kerr.ClusterAuthorizationFailed.Code, kerr.TransactionalIDAuthorizationFailed.Code,
+			}, got) {
 				t.Errorf("%s with nothing of it denied: code %d", c.name, got)
 			}
 		}
@@ -169,7 +175,8 @@ func prepareTransactionalID(t *testing.T, request func(kmsg.Request) kmsg.Respon
 	id := "x"
 	start.TransactionalID, start.TransactionTimeoutMillis = &id, 60000
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
-		if request(find).(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode == 0 && request(start).(*kmsg.InitProducerIDResponse).ErrorCode == 0 {
+		if request(find).(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode == 0 &&
+			request(start).(*kmsg.InitProducerIDResponse).ErrorCode == 0 {
 			return
 		}
 	}
@@ -228,7 +235,8 @@ func brokerAuthorization() []authorizationCase {
 				req.Topics = append(req.Topics, topic)
 			})
 			return testutil.AtMost(req, 12)
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode }, []denial{{security.Write, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode },
+			[]denial{{security.Write, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"Fetch", func() kmsg.Request {
 			req := kmsg.NewPtrFetchRequest()
 			req.MaxBytes, req.SessionEpoch = 1<<20, -1
@@ -238,7 +246,8 @@ func brokerAuthorization() []authorizationCase {
 			topic.Topic, topic.Partitions = "t", append(topic.Partitions, p)
 			req.Topics = append(req.Topics, topic)
 			return testutil.AtMost(req, 12)
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.FetchResponse).Topics[0].Partitions[0].ErrorCode }, []denial{{security.Read, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.FetchResponse).Topics[0].Partitions[0].ErrorCode },
+			[]denial{{security.Read, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"ListOffsets", func() kmsg.Request {
 			req := kmsg.NewPtrListOffsetsRequest()
 			req.ReplicaID = -1
@@ -258,7 +267,8 @@ func brokerAuthorization() []authorizationCase {
 			topic.Topic = &name
 			req.Topics = append(req.Topics, topic)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.MetadataResponse).Topics[0].ErrorCode }, []denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.MetadataResponse).Topics[0].ErrorCode },
+			[]denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"Metadata with auto-creation", func() kmsg.Request {
 			req := kmsg.NewPtrMetadataRequest()
 			req.AllowAutoTopicCreation = true
@@ -268,10 +278,20 @@ func brokerAuthorization() []authorizationCase {
 			req.Topics = append(req.Topics, topic)
 			return req
 		}, func(r kmsg.Response) int16 { return r.(*kmsg.MetadataResponse).Topics[0].ErrorCode },
-			[]denial{{security.Create, onCluster}, {security.Create, security.Resource{Type: security.Topic, Name: "new"}}}, kerr.TopicAuthorizationFailed},
-		{"OffsetCommit, group", commitRequest, commitCode, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
-		{"OffsetCommit, topic", commitRequest, commitCode, []denial{{security.Read, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"OffsetFetch, group", offsetFetchRequest, func(r kmsg.Response) int16 { return r.(*kmsg.OffsetFetchResponse).Groups[0].ErrorCode }, []denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
+			[]denial{
+				{security.Create, onCluster}, {security.Create, security.Resource{Type: security.Topic, Name: "new"}},
+			}, kerr.TopicAuthorizationFailed},
+		{
+			"OffsetCommit, group", commitRequest, commitCode, []denial{{security.Read, onGroup}},
+			kerr.GroupAuthorizationFailed,
+		},
+		{
+			"OffsetCommit, topic", commitRequest, commitCode, []denial{{security.Read, onTopic}},
+			kerr.TopicAuthorizationFailed,
+		},
+		{"OffsetFetch, group", offsetFetchRequest, func(r kmsg.Response) int16 {
+			return r.(*kmsg.OffsetFetchResponse).Groups[0].ErrorCode
+		}, []denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"OffsetFetch, topic", offsetFetchRequest, func(r kmsg.Response) int16 {
 			return r.(*kmsg.OffsetFetchResponse).Groups[0].Topics[0].Partitions[0].ErrorCode
 		}, []denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
@@ -279,48 +299,61 @@ func brokerAuthorization() []authorizationCase {
 			req := kmsg.NewPtrFindCoordinatorRequest()
 			req.CoordinatorKeys = []string{"g"}
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode }, []denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode },
+			[]denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"FindCoordinator, transactional id", func() kmsg.Request {
 			req := kmsg.NewPtrFindCoordinatorRequest()
 			req.CoordinatorType, req.CoordinatorKeys = 1, []string{"x"}
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode }, []denial{{security.Describe, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode },
+			[]denial{{security.Describe, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
 		{"JoinGroup", func() kmsg.Request {
 			req := kmsg.NewPtrJoinGroupRequest()
-			req.Group, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis, req.ProtocolType = "g", 6000, 6000, "consumer"
+			req.Group, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis, req.ProtocolType =
+				"g", 6000, 6000, "consumer"
 			p := kmsg.NewJoinGroupRequestProtocol()
 			p.Name, p.Metadata = "range", []byte{}
 			req.Protocols = append(req.Protocols, p)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.JoinGroupResponse).ErrorCode }, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.JoinGroupResponse).ErrorCode },
+			[]denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"SyncGroup", func() kmsg.Request {
 			req := kmsg.NewPtrSyncGroupRequest()
 			kind, protocol := "consumer", "range"
 			req.Group, req.MemberID, req.ProtocolType, req.Protocol = "g", "m", &kind, &protocol
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.SyncGroupResponse).ErrorCode }, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.SyncGroupResponse).ErrorCode },
+			[]denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"Heartbeat", func() kmsg.Request {
 			req := kmsg.NewPtrHeartbeatRequest()
 			req.Group, req.MemberID = "g", "m"
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.HeartbeatResponse).ErrorCode }, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
-		{"ConsumerGroupHeartbeat", consumerHeartbeat, func(r kmsg.Response) int16 { return r.(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode }, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
-		{"ConsumerGroupHeartbeat, topics", consumerHeartbeat, func(r kmsg.Response) int16 { return r.(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode }, []denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.HeartbeatResponse).ErrorCode },
+			[]denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
+		{"ConsumerGroupHeartbeat", consumerHeartbeat, func(r kmsg.Response) int16 {
+			return r.(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode
+		}, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
+		{"ConsumerGroupHeartbeat, topics", consumerHeartbeat, func(r kmsg.Response) int16 {
+			return r.(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode
+		}, []denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"ConsumerGroupDescribe", func() kmsg.Request {
 			req := kmsg.NewPtrConsumerGroupDescribeRequest()
 			req.Groups = []string{"g"}
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.ConsumerGroupDescribeResponse).Groups[0].ErrorCode }, []denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.ConsumerGroupDescribeResponse).Groups[0].ErrorCode },
+			[]denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"LeaveGroup", func() kmsg.Request {
 			req := kmsg.NewPtrLeaveGroupRequest()
 			req.Group = "g"
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.LeaveGroupResponse).ErrorCode }, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.LeaveGroupResponse).ErrorCode },
+			[]denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"DescribeGroups", func() kmsg.Request {
 			req := kmsg.NewPtrDescribeGroupsRequest()
 			req.Groups = []string{"g"}
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeGroupsResponse).Groups[0].ErrorCode }, []denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeGroupsResponse).Groups[0].ErrorCode },
+			[]denial{{security.Describe, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"ListGroups", func() kmsg.Request { return kmsg.NewPtrListGroupsRequest() }, func(r kmsg.Response) int16 {
 			for _, g := range r.(*kmsg.ListGroupsResponse).Groups {
 				if g.Group == "g" {
@@ -346,12 +379,14 @@ func brokerAuthorization() []authorizationCase {
 			req := kmsg.NewPtrOffsetDeleteRequest()
 			req.Group = "g"
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.OffsetDeleteResponse).ErrorCode }, []denial{{security.Delete, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.OffsetDeleteResponse).ErrorCode },
+			[]denial{{security.Delete, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"DeleteGroups", func() kmsg.Request {
 			req := kmsg.NewPtrDeleteGroupsRequest()
 			req.Groups = []string{"g"}
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode }, []denial{{security.Delete, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode },
+			[]denial{{security.Delete, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"DeleteRecords", func() kmsg.Request {
 			req := kmsg.NewPtrDeleteRecordsRequest()
 			topic := kmsg.NewDeleteRecordsRequestTopic()
@@ -364,29 +399,56 @@ func brokerAuthorization() []authorizationCase {
 		}, []denial{{security.Delete, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"InitProducerId", func() kmsg.Request { return kmsg.NewPtrInitProducerIDRequest() },
 			func(r kmsg.Response) int16 { return r.(*kmsg.InitProducerIDResponse).ErrorCode },
-			[]denial{{security.IdempotentWrite, onCluster}, {security.Write, onTopic}, {security.Write, security.Resource{Type: security.Topic, Name: "new"}}, {security.Write, security.Resource{Type: security.Topic, Name: "__consumer_offsets"}}, {security.Write, security.Resource{Type: security.Topic, Name: "__transaction_state"}}},
+			[]denial{
+				{security.IdempotentWrite, onCluster}, {security.Write, onTopic},
+				{security.Write, security.Resource{Type: security.Topic, Name: "new"}},
+				{security.Write, security.Resource{Type: security.Topic, Name: "__consumer_offsets"}},
+				{security.Write, security.Resource{Type: security.Topic, Name: "__transaction_state"}},
+			},
 			kerr.ClusterAuthorizationFailed},
 		{"InitProducerId, transactional id", func() kmsg.Request {
 			req := kmsg.NewPtrInitProducerIDRequest()
 			id := "x"
 			req.TransactionalID = &id
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.InitProducerIDResponse).ErrorCode }, []denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
-		{"AddPartitionsToTxn, transactional id", addPartitionsRequest, addPartitionsCode, []denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
-		{"AddPartitionsToTxn, topic", addPartitionsRequest, addPartitionsCode, []denial{{security.Write, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"AddPartitionsToTxn, of a broker", func() kmsg.Request { return kmsg.NewPtrAddPartitionsToTxnRequest() }, func(r kmsg.Response) int16 {
-			return r.(*kmsg.AddPartitionsToTxnResponse).ErrorCode
-		}, []denial{{security.ClusterAction, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"AddOffsetsToTxn, transactional id", addOffsetsRequest, func(r kmsg.Response) int16 { return r.(*kmsg.AddOffsetsToTxnResponse).ErrorCode }, []denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
-		{"AddOffsetsToTxn, group", addOffsetsRequest, func(r kmsg.Response) int16 { return r.(*kmsg.AddOffsetsToTxnResponse).ErrorCode }, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.InitProducerIDResponse).ErrorCode },
+			[]denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
+		{
+			"AddPartitionsToTxn, transactional id", addPartitionsRequest, addPartitionsCode,
+			[]denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed,
+		},
+		{
+			"AddPartitionsToTxn, topic", addPartitionsRequest, addPartitionsCode, []denial{{security.Write, onTopic}},
+			kerr.TopicAuthorizationFailed,
+		},
+		{"AddPartitionsToTxn, of a broker", func() kmsg.Request { return kmsg.NewPtrAddPartitionsToTxnRequest() },
+			func(r kmsg.Response) int16 {
+				return r.(*kmsg.AddPartitionsToTxnResponse).ErrorCode
+			}, []denial{{security.ClusterAction, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"AddOffsetsToTxn, transactional id", addOffsetsRequest, func(r kmsg.Response) int16 {
+			return r.(*kmsg.AddOffsetsToTxnResponse).ErrorCode
+		}, []denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
+		{"AddOffsetsToTxn, group", addOffsetsRequest, func(r kmsg.Response) int16 {
+			return r.(*kmsg.AddOffsetsToTxnResponse).ErrorCode
+		}, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
 		{"EndTxn", func() kmsg.Request {
 			req := kmsg.NewPtrEndTxnRequest()
 			req.TransactionalID = "x"
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.EndTxnResponse).ErrorCode }, []denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
-		{"TxnOffsetCommit, transactional id", txnOffsetRequest, txnOffsetCode, []denial{{security.Write, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
-		{"TxnOffsetCommit, group", txnOffsetRequest, txnOffsetCode, []denial{{security.Read, onGroup}}, kerr.GroupAuthorizationFailed},
-		{"TxnOffsetCommit, topic", txnOffsetRequest, txnOffsetCode, []denial{{security.Read, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.EndTxnResponse).ErrorCode }, []denial{{security.Write, onTxn}},
+			kerr.TransactionalIDAuthorizationFailed},
+		{
+			"TxnOffsetCommit, transactional id", txnOffsetRequest, txnOffsetCode, []denial{{security.Write, onTxn}},
+			kerr.TransactionalIDAuthorizationFailed,
+		},
+		{
+			"TxnOffsetCommit, group", txnOffsetRequest, txnOffsetCode, []denial{{security.Read, onGroup}},
+			kerr.GroupAuthorizationFailed,
+		},
+		{
+			"TxnOffsetCommit, topic", txnOffsetRequest, txnOffsetCode, []denial{{security.Read, onTopic}},
+			kerr.TopicAuthorizationFailed,
+		},
 		{"DescribeTransactions", func() kmsg.Request {
 			req := kmsg.NewPtrDescribeTransactionsRequest()
 			req.TransactionalIDs = []string{"x"}
@@ -394,14 +456,15 @@ func brokerAuthorization() []authorizationCase {
 		}, func(r kmsg.Response) int16 {
 			return r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].ErrorCode
 		}, []denial{{security.Describe, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
-		{"ListTransactions", func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() }, func(r kmsg.Response) int16 {
-			for _, listed := range r.(*kmsg.ListTransactionsResponse).TransactionStates {
-				if listed.TransactionalID == "x" {
-					return 0
+		{"ListTransactions", func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() },
+			func(r kmsg.Response) int16 {
+				for _, listed := range r.(*kmsg.ListTransactionsResponse).TransactionStates {
+					if listed.TransactionalID == "x" {
+						return 0
+					}
 				}
-			}
-			return kerr.TransactionalIDAuthorizationFailed.Code // left out of the list
-		}, []denial{{security.Describe, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
+				return kerr.TransactionalIDAuthorizationFailed.Code // left out of the list
+			}, []denial{{security.Describe, onTxn}}, kerr.TransactionalIDAuthorizationFailed},
 		{"OffsetForLeaderEpoch", func() kmsg.Request {
 			req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 			topic := kmsg.NewOffsetForLeaderEpochRequestTopic()
@@ -433,18 +496,35 @@ func brokerAuthorization() []authorizationCase {
 		}, func(r kmsg.Response) int16 {
 			return r.(*kmsg.DescribeProducersResponse).Topics[0].Partitions[0].ErrorCode
 		}, []denial{{security.Read, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"DescribeConfigs, topic", describeConfigsRequest(kmsg.ConfigResourceTypeTopic, "t"), describeConfigsCode, []denial{{security.DescribeConfigs, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"DescribeConfigs, broker", describeConfigsRequest(kmsg.ConfigResourceTypeBroker, "1"), describeConfigsCode, []denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"DescribeConfigs, group", describeConfigsRequest(kmsg.ConfigResourceTypeGroupConfig, "g"), describeConfigsCode, []denial{{security.DescribeConfigs, onGroup}}, kerr.GroupAuthorizationFailed},
-		{"DescribeConfigs, subscription to metrics", describeConfigsRequest(kmsg.ConfigResourceTypeClientMetrics, "m"), describeConfigsCode, []denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"DescribeConfigs, logger", describeConfigsRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"), describeConfigsCode, []denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"DescribeLogDirs", func() kmsg.Request { return kmsg.NewPtrDescribeLogDirsRequest() }, func(r kmsg.Response) int16 {
-			resp := r.(*kmsg.DescribeLogDirsResponse)
-			if resp.ErrorCode != 0 && len(resp.Dirs) > 0 {
-				return 0 // data returned despite the denial
-			}
-			return resp.ErrorCode
-		}, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{
+			"DescribeConfigs, topic", describeConfigsRequest(kmsg.ConfigResourceTypeTopic, "t"), describeConfigsCode,
+			[]denial{{security.DescribeConfigs, onTopic}}, kerr.TopicAuthorizationFailed,
+		},
+		{
+			"DescribeConfigs, broker", describeConfigsRequest(kmsg.ConfigResourceTypeBroker, "1"), describeConfigsCode,
+			[]denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
+		{
+			"DescribeConfigs, group", describeConfigsRequest(kmsg.ConfigResourceTypeGroupConfig, "g"),
+			describeConfigsCode, []denial{{security.DescribeConfigs, onGroup}}, kerr.GroupAuthorizationFailed,
+		},
+		{
+			"DescribeConfigs, subscription to metrics",
+			describeConfigsRequest(kmsg.ConfigResourceTypeClientMetrics, "m"), describeConfigsCode,
+			[]denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
+		{
+			"DescribeConfigs, logger", describeConfigsRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"),
+			describeConfigsCode, []denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
+		{"DescribeLogDirs", func() kmsg.Request { return kmsg.NewPtrDescribeLogDirsRequest() },
+			func(r kmsg.Response) int16 {
+				resp := r.(*kmsg.DescribeLogDirsResponse)
+				if resp.ErrorCode != 0 && len(resp.Dirs) > 0 {
+					return 0 // data returned despite the denial
+				}
+				return resp.ErrorCode
+			}, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"AlterReplicaLogDirs", func() kmsg.Request {
 			req := kmsg.NewPtrAlterReplicaLogDirsRequest()
 			dir := kmsg.NewAlterReplicaLogDirsRequestDir()
@@ -461,14 +541,16 @@ func brokerAuthorization() []authorizationCase {
 			return 0 // allowed, and there is no such directory
 		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"ListConfigResources", func() kmsg.Request { return kmsg.NewPtrListConfigResourcesRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.ListConfigResourcesResponse).ErrorCode }, []denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
+			func(r kmsg.Response) int16 { return r.(*kmsg.ListConfigResourcesResponse).ErrorCode },
+			[]denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"DescribeTopicPartitions", func() kmsg.Request {
 			req := kmsg.NewPtrDescribeTopicPartitionsRequest()
 			topic := kmsg.NewDescribeTopicPartitionsRequestTopic()
 			topic.Topic = "t"
 			req.Topics, req.ResponsePartitionLimit = append(req.Topics, topic), 10
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeTopicPartitionsResponse).Topics[0].ErrorCode }, []denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeTopicPartitionsResponse).Topics[0].ErrorCode },
+			[]denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"DescribeTopicPartitions, all", func() kmsg.Request {
 			req := kmsg.NewPtrDescribeTopicPartitionsRequest()
 			req.ResponsePartitionLimit = 1000
@@ -482,13 +564,21 @@ func brokerAuthorization() []authorizationCase {
 			return kerr.TopicAuthorizationFailed.Code // left out
 		}, []denial{{security.Describe, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"DescribeClientQuotas", func() kmsg.Request { return kmsg.NewPtrDescribeClientQuotasRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeClientQuotasResponse).ErrorCode }, []denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"AlterClientQuotas", alterQuotasRequest, alterQuotasCode, []denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"ElectLeaders", electRequest, func(r kmsg.Response) int16 { return r.(*kmsg.ElectLeadersResponse).ErrorCode }, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeClientQuotasResponse).ErrorCode },
+			[]denial{{security.DescribeConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{
+			"AlterClientQuotas", alterQuotasRequest, alterQuotasCode, []denial{{security.AlterConfigs, onCluster}},
+			kerr.ClusterAuthorizationFailed,
+		},
+		{"ElectLeaders", electRequest, func(r kmsg.Response) int16 {
+			return r.(*kmsg.ElectLeadersResponse).ErrorCode
+		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"AlterPartitionAssignments", func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode }, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+			func(r kmsg.Response) int16 { return r.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode },
+			[]denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"ListPartitionReassignments", func() kmsg.Request { return kmsg.NewPtrListPartitionReassignmentsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.ListPartitionReassignmentsResponse).ErrorCode }, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
+			func(r kmsg.Response) int16 { return r.(*kmsg.ListPartitionReassignmentsResponse).ErrorCode },
+			[]denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"UnregisterBroker", func() kmsg.Request {
 			req := kmsg.NewPtrUnregisterBrokerRequest()
 			req.BrokerID = 99
@@ -505,13 +595,17 @@ func brokerAuthorization() []authorizationCase {
 			}
 			return 0 // allowed, but the node is unknown
 		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"RemoveRaftVoter", func() kmsg.Request { return kmsg.NewPtrRemoveRaftVoterRequest() }, func(r kmsg.Response) int16 {
-			if code := r.(*kmsg.RemoveRaftVoterResponse).ErrorCode; code != kerr.VoterNotFound.Code {
-				return code
-			}
-			return 0 // allowed, and there is no such voter
-		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"IncrementalAlterConfigs, logger", incrementalRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"), incrementalCode, []denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"RemoveRaftVoter", func() kmsg.Request { return kmsg.NewPtrRemoveRaftVoterRequest() },
+			func(r kmsg.Response) int16 {
+				if code := r.(*kmsg.RemoveRaftVoterResponse).ErrorCode; code != kerr.VoterNotFound.Code {
+					return code
+				}
+				return 0 // allowed, and there is no such voter
+			}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{
+			"IncrementalAlterConfigs, logger", incrementalRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"),
+			incrementalCode, []denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
 		{"DescribeCluster", func() kmsg.Request {
 			req := kmsg.NewPtrDescribeClusterRequest()
 			req.IncludeClusterAuthorizedOperations = true
@@ -528,7 +622,8 @@ func brokerAuthorization() []authorizationCase {
 			topic.Topic, topic.NumPartitions, topic.ReplicationFactor = "t", 1, 1
 			req.Topics = append(req.Topics, topic)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode }, []denial{{security.Create, onCluster}, {security.Create, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode },
+			[]denial{{security.Create, onCluster}, {security.Create, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"DeleteTopics", func() kmsg.Request {
 			req := kmsg.NewPtrDeleteTopicsRequest()
 			topic := kmsg.NewDeleteTopicsRequestTopic()
@@ -536,28 +631,43 @@ func brokerAuthorization() []authorizationCase {
 			topic.Topic = &name
 			req.Topics = append(req.Topics, topic)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode }, []denial{{security.Delete, security.Resource{Type: security.Topic, Name: "absent"}}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode },
+			[]denial{{security.Delete, security.Resource{Type: security.Topic, Name: "absent"}}},
+			kerr.TopicAuthorizationFailed},
 		{"CreatePartitions", func() kmsg.Request {
 			req := kmsg.NewPtrCreatePartitionsRequest()
 			topic := kmsg.NewCreatePartitionsRequestTopic()
 			topic.Topic, topic.Count = "t", 1
 			req.Topics = append(req.Topics, topic)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.CreatePartitionsResponse).Topics[0].ErrorCode }, []denial{{security.Alter, onTopic}}, kerr.TopicAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.CreatePartitionsResponse).Topics[0].ErrorCode },
+			[]denial{{security.Alter, onTopic}}, kerr.TopicAuthorizationFailed},
 		{"AlterConfigs", func() kmsg.Request {
 			req := kmsg.NewPtrAlterConfigsRequest()
 			resource := kmsg.NewAlterConfigsRequestResource()
 			resource.ResourceType, resource.ResourceName = kmsg.ConfigResourceTypeTopic, "t"
 			req.Resources = append(req.Resources, resource)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode }, []denial{{security.AlterConfigs, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"IncrementalAlterConfigs, topic", incrementalRequest(kmsg.ConfigResourceTypeTopic, "t"), incrementalCode, []denial{{security.AlterConfigs, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"IncrementalAlterConfigs, broker", incrementalRequest(kmsg.ConfigResourceTypeBroker, "1"), incrementalCode, []denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"IncrementalAlterConfigs, group", incrementalRequest(kmsg.ConfigResourceTypeGroupConfig, "g"), incrementalCode, []denial{{security.AlterConfigs, onGroup}}, kerr.GroupAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode },
+			[]denial{{security.AlterConfigs, onTopic}}, kerr.TopicAuthorizationFailed},
+		{
+			"IncrementalAlterConfigs, topic", incrementalRequest(kmsg.ConfigResourceTypeTopic, "t"), incrementalCode,
+			[]denial{{security.AlterConfigs, onTopic}}, kerr.TopicAuthorizationFailed,
+		},
+		{
+			"IncrementalAlterConfigs, broker", incrementalRequest(kmsg.ConfigResourceTypeBroker, "1"), incrementalCode,
+			[]denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
+		{
+			"IncrementalAlterConfigs, group", incrementalRequest(kmsg.ConfigResourceTypeGroupConfig, "g"),
+			incrementalCode, []denial{{security.AlterConfigs, onGroup}}, kerr.GroupAuthorizationFailed,
+		},
 		{"DescribeQuorum", func() kmsg.Request { return kmsg.NewPtrDescribeQuorumRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeQuorumResponse).ErrorCode }, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
+			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeQuorumResponse).ErrorCode },
+			[]denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"UpdateFeatures", func() kmsg.Request { return kmsg.NewPtrUpdateFeaturesRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.UpdateFeaturesResponse).ErrorCode }, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+			func(r kmsg.Response) int16 { return r.(*kmsg.UpdateFeaturesResponse).ErrorCode },
+			[]denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 	}
 }
 
@@ -618,13 +728,25 @@ func controllerAuthorization() []authorizationCase {
 		return authorizationCase{name, request, code, cluster, kerr.ClusterAuthorizationFailed}
 	}
 	return []authorizationCase{
-		{"DescribeConfigs at the controller", describeConfigsRequest(kmsg.ConfigResourceTypeTopic, "t"), describeConfigsCode, []denial{{security.DescribeConfigs, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"AlterClientQuotas at the controller", alterQuotasRequest, alterQuotasCode, []denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"ElectLeaders at the controller", electRequest, func(r kmsg.Response) int16 { return r.(*kmsg.ElectLeadersResponse).ErrorCode }, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"AlterPartitionAssignments at the controller", func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode }, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"ListPartitionReassignments at the controller", func() kmsg.Request { return kmsg.NewPtrListPartitionReassignmentsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.ListPartitionReassignmentsResponse).ErrorCode }, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{
+			"DescribeConfigs at the controller", describeConfigsRequest(kmsg.ConfigResourceTypeTopic, "t"),
+			describeConfigsCode, []denial{{security.DescribeConfigs, onTopic}}, kerr.TopicAuthorizationFailed,
+		},
+		{
+			"AlterClientQuotas at the controller", alterQuotasRequest, alterQuotasCode,
+			[]denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
+		{"ElectLeaders at the controller", electRequest, func(r kmsg.Response) int16 {
+			return r.(*kmsg.ElectLeadersResponse).ErrorCode
+		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"AlterPartitionAssignments at the controller",
+			func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() },
+			func(r kmsg.Response) int16 { return r.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode },
+			[]denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"ListPartitionReassignments at the controller",
+			func() kmsg.Request { return kmsg.NewPtrListPartitionReassignmentsRequest() },
+			func(r kmsg.Response) int16 { return r.(*kmsg.ListPartitionReassignmentsResponse).ErrorCode },
+			[]denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"UnregisterBroker at the controller", func() kmsg.Request {
 			req := kmsg.NewPtrUnregisterBrokerRequest()
 			req.BrokerID = 99
@@ -635,19 +757,25 @@ func controllerAuthorization() []authorizationCase {
 			}
 			return 0 // allowed, and there is no such broker
 		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"AddRaftVoter at the controller", func() kmsg.Request { return kmsg.NewPtrAddRaftVoterRequest() }, func(r kmsg.Response) int16 {
-			if code := r.(*kmsg.AddRaftVoterResponse).ErrorCode; code == kerr.ClusterAuthorizationFailed.Code {
-				return code
-			}
-			return 0 // allowed, but the node is unknown
-		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"RemoveRaftVoter at the controller", func() kmsg.Request { return kmsg.NewPtrRemoveRaftVoterRequest() }, func(r kmsg.Response) int16 {
-			if code := r.(*kmsg.RemoveRaftVoterResponse).ErrorCode; code != kerr.VoterNotFound.Code {
-				return code
-			}
-			return 0 // allowed, and there is no such voter
-		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
-		{"IncrementalAlterConfigs at the controller, logger", incrementalRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"), incrementalCode, []denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"AddRaftVoter at the controller", func() kmsg.Request { return kmsg.NewPtrAddRaftVoterRequest() },
+			func(r kmsg.Response) int16 {
+				if code := r.(*kmsg.AddRaftVoterResponse).ErrorCode; code == kerr.ClusterAuthorizationFailed.Code {
+					return code
+				}
+				return 0 // allowed, but the node is unknown
+			}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"RemoveRaftVoter at the controller", func() kmsg.Request { return kmsg.NewPtrRemoveRaftVoterRequest() },
+			func(r kmsg.Response) int16 {
+				if code := r.(*kmsg.RemoveRaftVoterResponse).ErrorCode; code != kerr.VoterNotFound.Code {
+					return code
+				}
+				return 0 // allowed, and there is no such voter
+			}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{
+			"IncrementalAlterConfigs at the controller, logger",
+			incrementalRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"), incrementalCode,
+			[]denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+		},
 		top("Fetch of the metadata log", func() kmsg.Request {
 			req := kmsg.NewPtrFetchRequest()
 			topic := kmsg.NewFetchRequestTopic()
@@ -656,27 +784,48 @@ func controllerAuthorization() []authorizationCase {
 			req.Topics = append(req.Topics, topic)
 			return req
 		}, func(r kmsg.Response) int16 { return r.(*kmsg.FetchResponse).ErrorCode }),
-		top("FetchSnapshot", func() kmsg.Request { return kmsg.NewPtrFetchSnapshotRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.FetchSnapshotResponse).ErrorCode }),
-		top("BrokerRegistration", func() kmsg.Request { return kmsg.NewPtrBrokerRegistrationRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.BrokerRegistrationResponse).ErrorCode }),
-		top("BrokerHeartbeat", func() kmsg.Request { return kmsg.NewPtrBrokerHeartbeatRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.BrokerHeartbeatResponse).ErrorCode }),
-		top("AlterPartition", func() kmsg.Request { return kmsg.NewPtrAlterPartitionRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.AlterPartitionResponse).ErrorCode }),
-		top("AllocateProducerIds", func() kmsg.Request { return kmsg.NewPtrAllocateProducerIDsRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.AllocateProducerIDsResponse).ErrorCode }),
-		top("AssignReplicasToDirs", func() kmsg.Request { return kmsg.NewPtrAssignReplicasToDirsRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.AssignReplicasToDirsResponse).ErrorCode }),
-		top("ControllerRegistration", func() kmsg.Request { return kmsg.NewPtrControllerRegistrationRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.ControllerRegistrationResponse).ErrorCode }),
-		top("Envelope", func() kmsg.Request { return kmsg.NewPtrEnvelopeRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.EnvelopeResponse).ErrorCode }),
+		top("FetchSnapshot", func() kmsg.Request {
+			return kmsg.NewPtrFetchSnapshotRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.FetchSnapshotResponse).ErrorCode }),
+		top("BrokerRegistration", func() kmsg.Request {
+			return kmsg.NewPtrBrokerRegistrationRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.BrokerRegistrationResponse).ErrorCode }),
+		top("BrokerHeartbeat", func() kmsg.Request {
+			return kmsg.NewPtrBrokerHeartbeatRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.BrokerHeartbeatResponse).ErrorCode }),
+		top("AlterPartition", func() kmsg.Request {
+			return kmsg.NewPtrAlterPartitionRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.AlterPartitionResponse).ErrorCode }),
+		top("AllocateProducerIds", func() kmsg.Request {
+			return kmsg.NewPtrAllocateProducerIDsRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.AllocateProducerIDsResponse).ErrorCode }),
+		top("AssignReplicasToDirs", func() kmsg.Request {
+			return kmsg.NewPtrAssignReplicasToDirsRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.AssignReplicasToDirsResponse).ErrorCode }),
+		top("ControllerRegistration", func() kmsg.Request {
+			return kmsg.NewPtrControllerRegistrationRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.ControllerRegistrationResponse).ErrorCode }),
+		top("Envelope", func() kmsg.Request { return kmsg.NewPtrEnvelopeRequest() }, func(r kmsg.Response) int16 {
+			return r.(*kmsg.EnvelopeResponse).ErrorCode
+		}),
 		{"DescribeCluster of controllers", func() kmsg.Request {
 			req := kmsg.NewPtrDescribeClusterRequest()
 			req.EndpointType = 2
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeClusterResponse).ErrorCode }, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeClusterResponse).ErrorCode },
+			[]denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"CreateTopics", func() kmsg.Request {
 			req := kmsg.NewPtrCreateTopicsRequest()
 			topic := kmsg.NewCreateTopicsRequestTopic()
 			topic.Topic = "t"
 			req.Topics = append(req.Topics, topic)
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode }, []denial{{security.Create, onCluster}, {security.Create, onTopic}}, kerr.TopicAuthorizationFailed},
-		{"DescribeQuorum", func() kmsg.Request { return kmsg.NewPtrDescribeQuorumRequest() }, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeQuorumResponse).ErrorCode }, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode },
+			[]denial{{security.Create, onCluster}, {security.Create, onTopic}}, kerr.TopicAuthorizationFailed},
+		{"DescribeQuorum", func() kmsg.Request {
+			return kmsg.NewPtrDescribeQuorumRequest()
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeQuorumResponse).ErrorCode },
+			[]denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
 	}
 }
 

@@ -31,7 +31,9 @@ func (n *Node) advertised() []broker.Endpoint {
 	for _, l := range n.config.AdvertisedListeners() {
 		l = n.bound(l)
 		protocol, _ := n.config.SecurityProtocol(l.Name)
-		endpoints = append(endpoints, broker.Endpoint{Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: int16(protocol)})
+		endpoints = append(endpoints, broker.Endpoint{
+			Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: int16(protocol),
+		})
 	}
 	return endpoints
 }
@@ -44,7 +46,9 @@ func (n *Node) controllers() ([]broker.Controller, error) {
 	}
 	var controllers []broker.Controller
 	for _, voter := range voters {
-		controllers = append(controllers, broker.Controller{ID: voter.ID, Addr: net.JoinHostPort(voter.Host, strconv.Itoa(int(voter.Port)))})
+		controllers = append(controllers, broker.Controller{
+			ID: voter.ID, Addr: net.JoinHostPort(voter.Host, strconv.Itoa(int(voter.Port))),
+		})
 	}
 	servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
 	for _, addr := range servers {
@@ -71,7 +75,8 @@ func (n *Node) startBroker() error {
 		ids = append(ids, id)
 	}
 	n.replicas = replica.New(replica.Options{
-		BrokerID: n.id, Dirs: n.dirs, Directories: paths, Usage: n.fs.Usage, Events: n.replicaEvents(), Logger: n.logger,
+		BrokerID: n.id, Dirs: n.dirs, Directories: paths, Usage: n.fs.Usage, Events: n.replicaEvents(),
+		Logger: n.logger,
 		TopicConfig: func(image *metadata.Image, topic string) replica.TopicConfig {
 			c := broker.TopicConfig(image, n.config, n.id, topic)
 			if fit := n.opts.MemoryLimit / producerMemory; c.Log.MaxProducers > fit &&
@@ -80,24 +85,31 @@ func (n *Node) startBroker() error {
 			}
 			return c
 		},
-		Rates:         func(image *metadata.Image) replica.Rates { return broker.ReplicationRates(image, n.config, n.id) },
-		MoveThreads:   n.config.Int("num.replica.alter.log.dirs.threads"),
-		Cleaner:       func(image *metadata.Image) log.CleanerOptions { return broker.CleanerConfig(image, n.config, n.id) },
+		Rates: func(image *metadata.Image) replica.Rates {
+			return broker.ReplicationRates(image, n.config, n.id)
+		},
+		MoveThreads: n.config.Int("num.replica.alter.log.dirs.threads"),
+		Cleaner: func(image *metadata.Image) log.CleanerOptions {
+			return broker.CleanerConfig(image, n.config, n.id)
+		},
 		ReplicaLagMax: n.config.Duration("replica.lag.time.max.ms"), FetchMaxBytes: n.config.Int("fetch.max.bytes"),
 		HighWatermarkCheckpointInterval: n.config.Duration("replica.high.watermark.checkpoint.interval.ms"),
 		CheckpointInterval:              n.config.Duration("log.flush.offset.checkpoint.interval.ms"),
 		RetentionInterval:               n.config.Duration("log.retention.check.interval.ms"),
 		ProducerExpiryInterval:          n.config.Duration("producer.id.expiration.check.interval.ms"),
-		InitialDelay:                    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond), // 0 would be the default
-		TxnMaxTimeout:                   n.config.Duration("transaction.max.timeout.ms"),
-		DirectoryFailed:                 n.directoryFailed,
-		Leader:                          n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
+		// 0 would be the default
+		InitialDelay:    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond),
+		TxnMaxTimeout:   n.config.Duration("transaction.max.timeout.ms"),
+		DirectoryFailed: n.directoryFailed,
+		Leader:          n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
 		Fetchers: func(image *metadata.Image) int {
 			return broker.Settings(image, n.config, n.id).Int("num.replica.fetchers")
 		},
 		FetchBackoff: zeroAsDisabled(n.config.Duration("replica.fetch.backoff.ms")),
 		RackAware:    n.config.String("replica.selector.class") == config.RackAwareReplicaSelector,
-		AlterPartition: func(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+		AlterPartition: func(
+			topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR),
+		) {
 			n.broker.AlterPartition(topic, change, done)
 		},
 		VerifyTxn: func(ctx context.Context, v replica.TxnVerification) []error {
@@ -118,29 +130,37 @@ func (n *Node) startBroker() error {
 	})
 	n.groups = coordinator.New(coordinator.Options{
 		Config: group.Config{
-			MinSessionTimeout: zeroAsDisabled(n.config.Duration("group.min.session.timeout.ms")), MaxSessionTimeout: n.config.Duration("group.max.session.timeout.ms"),
-			InitialRebalanceDelay: zeroAsDisabled(n.config.Duration("group.initial.rebalance.delay.ms")), MaxSize: n.config.Int("group.max.size"),
-			OffsetMetadataMaxBytes: zeroAsDisabled(n.config.Int("offset.metadata.max.bytes")), OffsetsRetention: n.config.Duration("offsets.retention.minutes"),
+			MinSessionTimeout:      zeroAsDisabled(n.config.Duration("group.min.session.timeout.ms")),
+			MaxSessionTimeout:      n.config.Duration("group.max.session.timeout.ms"),
+			InitialRebalanceDelay:  zeroAsDisabled(n.config.Duration("group.initial.rebalance.delay.ms")),
+			MaxSize:                n.config.Int("group.max.size"),
+			OffsetMetadataMaxBytes: zeroAsDisabled(n.config.Int("offset.metadata.max.bytes")),
+			OffsetsRetention:       n.config.Duration("offsets.retention.minutes"),
 			RetentionCheckInterval: n.config.Duration("offsets.retention.check.interval.ms"), NewUUID: newMemberUUID,
-			Memory:          &shard.Memory{Max: n.memory().groups},
-			ConsumerMaxSize: n.config.Int("group.consumer.max.size"), ConsumerAssignors: n.config.List("group.consumer.assignors"),
-			NoUpgrade: !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
-			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config, n.id),
+			Memory:            &shard.Memory{Max: n.memory().groups},
+			ConsumerMaxSize:   n.config.Int("group.consumer.max.size"),
+			ConsumerAssignors: n.config.List("group.consumer.assignors"),
+			NoUpgrade:         !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
+			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"),
+			ConsumerSettings:     consumerSettings(n.config, n.id),
 		},
 		Now: n.opts.Now, CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
 	})
 	n.onStop(n.groups.Close)
 	previous := n.cleanBrokerEpoch()
 	n.broker = broker.New(broker.Options{
-		NodeID: n.id, ClusterID: n.plan.ClusterID, IncarnationID: n.incarnation, Rack: n.config.String("broker.rack"), Advertised: n.advertised(),
-		Features: brokerFeatures(), LogDirIDs: ids, MetadataDirID: n.plan.IDs[n.plan.MetadataDir], PreviousBrokerEpoch: previous,
-		Controllers: controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
+		NodeID: n.id, ClusterID: n.plan.ClusterID, IncarnationID: n.incarnation, Rack: n.config.String("broker.rack"),
+		Advertised: n.advertised(),
+		Features:   brokerFeatures(), LogDirIDs: ids, MetadataDirID: n.plan.IDs[n.plan.MetadataDir],
+		PreviousBrokerEpoch: previous,
+		Controllers:         controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
 		HeartbeatInterval:    n.config.Duration("broker.heartbeat.interval.ms"),
 		RegistrationTimeout:  n.config.Duration("initial.broker.registration.timeout.ms"),
 		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),
 		ShutdownTimeout:      30 * time.Second,
 		LogDirFailureTimeout: n.config.Duration("log.dir.failure.timeout.ms"),
-		Publish:              n.publish, OnHealthChange: n.setBrokerReadiness, FullDirectories: n.fullDirectories, Logger: n.logger,
+		Publish:              n.publish, OnHealthChange: n.setBrokerReadiness, FullDirectories: n.fullDirectories,
+		Logger: n.logger,
 	})
 	n.startTransactions()
 	n.image.Store(new(n.broker.Image))
@@ -151,20 +171,26 @@ func (n *Node) startBroker() error {
 
 // startTransactions creates the transaction coordinator and its inter-broker channel.
 func (n *Node) startTransactions() {
-	n.txnChannel = broker.NewTxnChannel(n.broker, func() *coordinator.Transactions { return n.txns }, broker.TxnChannelOptions{
-		Listener: n.config.InterBrokerListener(), Replicas: n.replicas, Groups: n.groups, RequestTimeout: n.config.Duration("request.timeout.ms"),
-		RetryBackoff: n.config.Duration("add.partitions.to.txn.retry.backoff.ms"), RetryMax: n.config.Duration("add.partitions.to.txn.retry.backoff.max.ms"),
-	})
+	n.txnChannel = broker.NewTxnChannel(n.broker, func() *coordinator.Transactions { return n.txns },
+		broker.TxnChannelOptions{
+			Listener: n.config.InterBrokerListener(), Replicas: n.replicas, Groups: n.groups,
+			RequestTimeout: n.config.Duration("request.timeout.ms"),
+			RetryBackoff:   n.config.Duration("add.partitions.to.txn.retry.backoff.ms"),
+			RetryMax:       n.config.Duration("add.partitions.to.txn.retry.backoff.max.ms"),
+		})
 	n.onStop(n.txnChannel.Close)
 	n.txns = coordinator.NewTransactions(coordinator.TransactionOptions{
 		Now: n.opts.Now,
 		Config: txn.Config{
-			MaxTimeout: n.config.Duration("transaction.max.timeout.ms"), IDExpiration: n.config.Duration("transactional.id.expiration.ms"),
+			MaxTimeout:     n.config.Duration("transaction.max.timeout.ms"),
+			IDExpiration:   n.config.Duration("transactional.id.expiration.ms"),
 			AbortInterval:  n.config.Duration("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
-			ExpiryInterval: n.config.Duration("transaction.remove.expired.transaction.cleanup.interval.ms"), NextProducerID: n.broker.TryProducerID,
-			Memory: &shard.Memory{Max: n.memory().transactions},
+			ExpiryInterval: n.config.Duration("transaction.remove.expired.transaction.cleanup.interval.ms"),
+			NextProducerID: n.broker.TryProducerID,
+			Memory:         &shard.Memory{Max: n.memory().transactions},
 		},
-		NodeID: n.id, CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID, WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
+		NodeID: n.id, CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID,
+		WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
 	})
 	n.onStop(n.txns.Close)
 }
@@ -197,10 +223,12 @@ func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image,
 // followOptions returns the replica fetcher settings.
 func (n *Node) followOptions() broker.FollowOptions {
 	return broker.FollowOptions{
-		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"), MinBytes: int32(n.config.Int("replica.fetch.min.bytes")),
-		MaxBytes: int32(n.config.Int("replica.fetch.max.bytes")), ResponseMaxBytes: int32(n.config.Int("replica.fetch.response.max.bytes")),
-		SocketTimeout: n.config.Duration("replica.socket.timeout.ms"),
-		ReceiveBuffer: n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
+		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"),
+		MinBytes:         int32(n.config.Int("replica.fetch.min.bytes")),
+		MaxBytes:         int32(n.config.Int("replica.fetch.max.bytes")),
+		ResponseMaxBytes: int32(n.config.Int("replica.fetch.response.max.bytes")),
+		SocketTimeout:    n.config.Duration("replica.socket.timeout.ms"),
+		ReceiveBuffer:    n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
 	}
 }
 
@@ -247,7 +275,9 @@ func (n *Node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	}
 	now, before := broker.Layers(image, n.config, n.id), broker.Layers(n.broker.Image(), n.config, n.id)
 	own := now.EffectiveBroker()
-	n.dirs.SetDiskLimits(diskspace.Limits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
+	n.dirs.SetDiskLimits(diskspace.Limits{
+		Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes"),
+	})
 	n.server.SetConnectionLimits(now.ConnectionLimits())
 	warn := func(values, old map[string]string) {
 		for name, value := range values {
@@ -260,7 +290,8 @@ func (n *Node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	warn(now.Broker, before.Broker)
 	for resource := range image.ConfigResources().All() {
 		if resource.Type == metadata.ResourceClientMetrics && (delta == nil || delta.Configs[resource]) {
-			n.logger.Warn("client metrics subscription ignored: client telemetry is not supported", "name", resource.Name)
+			n.logger.Warn("client metrics subscription ignored: client telemetry is not supported",
+				"name", resource.Name)
 		}
 	}
 }

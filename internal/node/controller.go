@@ -44,7 +44,8 @@ func (n *Node) connectControllers() error {
 	}
 	n.peers = quorum.NewPeerTransport(quorum.PeerTransportOptions{
 		Identity: n.Identity(), Addresses: addresses, Listeners: names, Dialer: n.dialers.controller,
-		Timeout: n.config.Duration("controller.quorum.request.timeout.ms"), ErrorCode: server.ErrorCode, Logger: n.logger,
+		Timeout: n.config.Duration("controller.quorum.request.timeout.ms"), ErrorCode: server.ErrorCode,
+		Logger: n.logger,
 	})
 	n.onStop(n.peers.Close)
 	return nil
@@ -64,7 +65,9 @@ func (n *Node) staticVoters() ([]int32, error) {
 		ids = append(ids, v.ID)
 	}
 	if !slices.Contains(ids, n.id) {
-		return nil, fmt.Errorf("node %d has the controller role but is not in controller.quorum.voters: add %d@host:port there, on every node, or leave controller out of process.roles", n.id, n.id)
+		return nil,
+			fmt.Errorf("node %d has the controller role but is not in controller.quorum.voters: add %d@host:port there, on every node, or leave controller out of process.roles",
+				n.id, n.id)
 	}
 	return ids, nil
 }
@@ -88,7 +91,10 @@ func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
 		}
 		return n.writeNoVoter(dir, id)
 	}
-	self := quorum.Voter{VoterID: n.id, VoterDirectoryID: id, Endpoints: n.controllerEndpoints(), KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
+	self := quorum.Voter{
+		VoterID: n.id, VoterDirectoryID: id, Endpoints: n.controllerEndpoints(),
+		KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1},
+	}
 	return n.writeQuorum(dir, id, []quorum.Voter{self})
 }
 
@@ -181,7 +187,8 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.logger.Info("forming the quorum", "cluster", n.plan.ClusterID, "node", n.id, "directory", n.plan.IDs[dir].String(), "voters", ids)
+	n.logger.Info("forming the quorum", "cluster", n.plan.ClusterID, "node", n.id,
+		"directory", n.plan.IDs[dir].String(), "voters", ids)
 	voters, err := n.peers.Form(ctx, ids, func(text string) {
 		n.logger.Info("waiting for the other voters", "cause", text)
 		n.readiness.NotMet(readyStarted, "waiting for the other voters of its quorum: "+text)
@@ -201,7 +208,8 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	if err := quorum.Formed(n.fs, dir); err != nil {
 		return err
 	}
-	n.logger.Info("formatted quorum state", "cluster", n.plan.ClusterID, "node", n.id, "metadataDir", dir, "voters", ids)
+	n.logger.Info("formatted quorum state", "cluster", n.plan.ClusterID, "node", n.id, "metadataDir", dir,
+		"voters", ids)
 	return nil
 }
 
@@ -223,9 +231,11 @@ func (n *Node) startQuorum(ctx context.Context) error {
 		Controller: controller.Options{NodeID: n.id, ClusterID: n.plan.ClusterID, Static: n.config,
 			MemoryLimit: n.opts.MemoryLimit, Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
 		Config: quorum.Config{
-			SegmentBytes: int32(n.config.Int("metadata.log.segment.bytes")), SegmentMs: n.config.Long("metadata.log.segment.ms"),
+			SegmentBytes: int32(n.config.Int("metadata.log.segment.bytes")),
+			SegmentMs:    n.config.Long("metadata.log.segment.ms"),
 			Snapshots: quorum.SnapshotRules{
-				BytesBetween: n.config.Long("metadata.log.max.record.bytes.between.snapshots"), MaxInterval: zeroAsDisabled(n.config.Duration("metadata.log.max.snapshot.interval.ms")),
+				BytesBetween: n.config.Long("metadata.log.max.record.bytes.between.snapshots"),
+				MaxInterval:  zeroAsDisabled(n.config.Duration("metadata.log.max.snapshot.interval.ms")),
 				// SnapshotRules treats zero as the default; the smallest positive value retains nothing either.
 				RetentionBytes: cmp.Or(n.config.Long("metadata.max.retention.bytes"), 1),
 				Retention:      cmp.Or(n.config.Duration("metadata.max.retention.ms"), 1),
@@ -270,7 +280,10 @@ func (n *Node) startQuorum(ctx context.Context) error {
 		watching.Wait()
 	})
 	n.image.Store(new(host.Committed))
-	n.controllerAPI.Open(host, server.ControllerNode{ID: n.id, Config: n.config, OwnBroker: n.ownBroker(), Logger: n.logger, LogLevel: n.opts.LogLevel, Dial: n.opts.Dial, Reach: n.peers.Reach})
+	n.controllerAPI.Open(host, server.ControllerNode{
+		ID: n.id, Config: n.config, OwnBroker: n.ownBroker(), Logger: n.logger, LogLevel: n.opts.LogLevel,
+		Dial: n.opts.Dial, Reach: n.peers.Reach,
+	})
 	if alone {
 		if err := host.WaitActive(ctx); err != nil {
 			return err
@@ -358,7 +371,8 @@ func (n *Node) requestVote(ctx context.Context) error {
 	req := kmsg.NewPtrAddRaftVoterRequest()
 	req.ClusterID, req.VoterID, req.VoterDirectoryID = &self.ClusterID, self.NodeID, self.DirectoryID
 	for _, e := range n.controllerEndpoints() {
-		req.Listeners = append(req.Listeners, kmsg.AddRaftVoterRequestListener{Name: e.Name, Host: e.Host, Port: e.Port})
+		req.Listeners = append(req.Listeners,
+			kmsg.AddRaftVoterRequestListener{Name: e.Name, Host: e.Host, Port: e.Port})
 	}
 	resp, err := n.requestController(ctx, servers[mathrand.IntN(len(servers))], req)
 	if err != nil {

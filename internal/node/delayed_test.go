@@ -52,7 +52,8 @@ func startWithGroups(t *testing.T, set ...string) *Node {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := kadm.NewClient(c).CommitOffsets(t.Context(), "first", kadm.OffsetsFromRecords(kgo.Record{Topic: "t"})); err != nil {
+	if _, err := kadm.NewClient(c).CommitOffsets(t.Context(), "first",
+		kadm.OffsetsFromRecords(kgo.Record{Topic: "t"})); err != nil {
 		t.Fatal(err)
 	}
 	return n
@@ -97,7 +98,9 @@ func TestDelayedRequestsDoNotStarveOthers(t *testing.T) {
 		for range 20 {
 			p := kmsg.NewFetchRequestTopicPartition()
 			p.PartitionMaxBytes = 1 << 20
-			req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{p}})
+			req.Topics = append(req.Topics, kmsg.FetchRequestTopic{
+				Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{p},
+			})
 		}
 		go func() { _, _ = c.Request(t.Context(), req) }() // it ends with the connection
 	}

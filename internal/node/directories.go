@@ -61,8 +61,13 @@ type directoryPlan struct {
 //
 // It fails if a directory has foreign files or belongs to another cluster or node, or if the metadata directory or all
 // log directories are unusable.
-func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int32, clusterID string) (*directoryPlan, error) {
-	plan := &directoryPlan{ClusterID: clusterID, NodeID: nodeID, MetadataDir: filepath.Clean(metadataDir), IDs: map[string]kafka.UUID{}, Failed: map[string]error{}, v0: map[string]bool{}}
+func newDirectoryPlan(
+	fsys vfs.FS, dirs []string, metadataDir string, nodeID int32, clusterID string,
+) (*directoryPlan, error) {
+	plan := &directoryPlan{
+		ClusterID: clusterID, NodeID: nodeID, MetadataDir: filepath.Clean(metadataDir), IDs: map[string]kafka.UUID{},
+		Failed: map[string]error{}, v0: map[string]bool{},
+	}
 	var all []string
 	for _, dir := range append(slices.Clone(dirs), metadataDir) {
 		if dir = filepath.Clean(dir); !slices.Contains(all, dir) {
@@ -110,15 +115,25 @@ func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int
 			return nil, &DirectoryError{Dir: dir, Reason: file, Err: err}
 		}
 		if props.ClusterID == "" && props.NodeID == nil {
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s is damaged: it names neither a cluster nor a node; restore it (%s)", file, metaPropertiesHint)}
+			return nil, &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf("%s is damaged: it names neither a cluster nor a node; restore it (%s)",
+					file, metaPropertiesHint),
+			}
 		}
 		if props.NodeID != nil && *props.NodeID != nodeID {
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s has node.id=%d, this node is configured as %d: set node.id=%d, or give this node a directory of its own", file, *props.NodeID, nodeID, *props.NodeID)}
+			return nil, &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf("%s has node.id=%d, this node is configured as %d: set node.id=%d, or give this node a directory of its own",
+					file, *props.NodeID, nodeID, *props.NodeID),
+			}
 		}
 		if plan.ClusterID == "" {
 			plan.ClusterID, from = props.ClusterID, file
 		} else if props.ClusterID != "" && props.ClusterID != plan.ClusterID {
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s has cluster.id=%s, but %s has %s: this directory belongs to another cluster", file, props.ClusterID, from, plan.ClusterID)}
+			return nil, &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf(
+					"%s has cluster.id=%s, but %s has %s: this directory belongs to another cluster", file,
+					props.ClusterID, from, plan.ClusterID),
+			}
 		}
 		id := props.DirectoryID
 		switch {
@@ -130,10 +145,14 @@ func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int
 			plan.rewrite = append(plan.rewrite, dir)
 			plan.v0[dir] = props.Version == 0
 		case id.Reserved():
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s has directory.id=%s, which is reserved", file, id)}
+			return nil, &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf("%s has directory.id=%s, which is reserved", file, id),
+			}
 		}
 		if other, twice := seen[id]; twice {
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("directory.id=%s is also that of %s: one of them is a copy", id, other)}
+			return nil, &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf("directory.id=%s is also that of %s: one of them is a copy", id, other),
+			}
 		}
 		seen[id], plan.IDs[dir] = dir, id
 	}
@@ -189,7 +208,10 @@ func checkDiskSpace(fsys vfs.FS, dir string, formatted bool) error {
 			continue
 		}
 		if err == nil && usable < least {
-			return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("the disk is full (%d bytes are free): free disk space, or use another directory", usable)}
+			return &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf(
+					"the disk is full (%d bytes are free): free disk space, or use another directory", usable),
+			}
 		}
 		return nil // other errors are reported when the directory is read
 	}
@@ -197,7 +219,8 @@ func checkDiskSpace(fsys vfs.FS, dir string, formatted bool) error {
 
 // volumeEntries are the names that file systems and tools put into an otherwise empty volume.
 var volumeEntries = []string{
-	"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".fseventsd", ".Spotlight-V100", ".Trashes", ".gitkeep",
+	"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".fseventsd", ".Spotlight-V100", ".Trashes",
+	".gitkeep",
 }
 
 // checkFormattable returns an error unless dir is missing, empty, or holds only the remains of an interrupted format.
@@ -209,8 +232,13 @@ func checkFormattable(fsys vfs.FS, dir string) error {
 	if err != nil {
 		return &DirectoryError{Dir: dir, Reason: "cannot be read", Err: &unreadableError{err}}
 	}
-	if used := filepath.Join(dir, kafka.MetadataTopic+"-0"); slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == filepath.Base(used) }) && everUsed(fsys, used) {
-		return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("it holds a metadata log but no %s: do not empty it, restore that file (%s)", metaPropertiesName, metaPropertiesHint)}
+	if used := filepath.Join(dir, kafka.MetadataTopic+"-0"); slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return e.Name() == filepath.Base(used)
+	}) && everUsed(fsys, used) {
+		return &DirectoryError{
+			Dir: dir, Reason: fmt.Sprintf("it holds a metadata log but no %s: do not empty it, restore that file (%s)",
+				metaPropertiesName, metaPropertiesHint),
+		}
 	}
 	for _, entry := range entries {
 		name := entry.Name()
@@ -218,7 +246,11 @@ func checkFormattable(fsys vfs.FS, dir string) error {
 		case slices.Contains(volumeEntries, name), leftByFormat(name):
 		case name == kafka.MetadataTopic+"-0" && entry.IsDir() && !everUsed(fsys, filepath.Join(dir, name)):
 		default:
-			return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("it holds %s but no %s, so it is not Stele's or Kafka's: name another directory, or empty this one", name, metaPropertiesName)}
+			return &DirectoryError{
+				Dir: dir, Reason: fmt.Sprintf(
+					"it holds %s but no %s, so it is not Stele's or Kafka's: name another directory, or empty this one",
+					name, metaPropertiesName),
+			}
 		}
 	}
 	return nil
@@ -228,7 +260,8 @@ func checkFormattable(fsys vfs.FS, dir string) error {
 // data.
 func leftByFormat(name string) bool {
 	switch name {
-	case log.LockName, log.CleanShutdownName, log.RecoveryPointCheckpoint, log.LogStartCheckpoint, log.HighWatermarkCheckpoint, "bootstrap.checkpoint":
+	case log.LockName, log.CleanShutdownName, log.RecoveryPointCheckpoint, log.LogStartCheckpoint,
+		log.HighWatermarkCheckpoint, "bootstrap.checkpoint":
 		return true
 	}
 	return strings.HasSuffix(name, ".tmp")
@@ -265,7 +298,9 @@ func (p *directoryPlan) RemoveMissing(fsys vfs.FS) {
 // everUsed reports whether a metadata log was ever opened in dir.
 func everUsed(fsys vfs.FS, dir string) bool {
 	entries, err := fsys.ReadDir(dir)
-	return err != nil || slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.HasSuffix(e.Name(), ".log") })
+	return err != nil || slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return strings.HasSuffix(e.Name(), ".log")
+	})
 }
 
 // Exclude takes log directories that could not be opened out of the plan, so that the node starts on the others.
@@ -322,7 +357,9 @@ func (p *directoryPlan) Apply(fsys vfs.FS, format func(dir string, id kafka.UUID
 }
 
 func (p *directoryPlan) write(fsys vfs.FS, dir string, version int) error {
-	props := metadata.MetaProperties{Version: version, ClusterID: p.ClusterID, NodeID: &p.NodeID, DirectoryID: p.IDs[dir]}
+	props := metadata.MetaProperties{
+		Version: version, ClusterID: p.ClusterID, NodeID: &p.NodeID, DirectoryID: p.IDs[dir],
+	}
 	if err := vfs.WriteFileAtomic(fsys, filepath.Join(dir, metaPropertiesName), props.Format()); err != nil {
 		return &DirectoryError{Dir: dir, Reason: "cannot be formatted", Err: err}
 	}

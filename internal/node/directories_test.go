@@ -17,7 +17,8 @@ func TestPlanNamesDirectoriesCleaned(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(plan.IDs) != 2 || plan.MetadataDir != "stele-data" || plan.IDs["stele-data"] == kafka.ZeroUUID || plan.IDs["/var/lib/stele"] == kafka.ZeroUUID {
+	if len(plan.IDs) != 2 || plan.MetadataDir != "stele-data" || plan.IDs["stele-data"] == kafka.ZeroUUID ||
+		plan.IDs["/var/lib/stele"] == kafka.ZeroUUID {
 		t.Errorf("%+v", plan)
 	}
 	if !plan.FormatsQuorum() {
@@ -43,7 +44,8 @@ func TestPlanSkipsFailedDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, known := plan.IDs["/b"]; known || len(plan.Failed) != 1 || !errors.Is(plan.Failed["/b"], syscall.EIO) || plan.IDs["/c"] != id || len(plan.fresh) > 0 {
+	if _, known := plan.IDs["/b"]; known || len(plan.Failed) != 1 || !errors.Is(plan.Failed["/b"], syscall.EIO) ||
+		plan.IDs["/c"] != id || len(plan.fresh) > 0 {
 		t.Errorf("%+v", plan)
 	}
 	if _, err := newDirectoryPlan(disk, []string{"/a", "/c"}, "/b", 1, ""); !errors.Is(err, syscall.EIO) {
@@ -53,7 +55,8 @@ func TestPlanSkipsFailedDirectory(t *testing.T) {
 		t.Errorf("no log directory can be read: %v", err)
 	}
 	disk.Add(vfs.Rule{Kind: vfs.OpReadDir, Name: "/d", Count: -1, Err: syscall.EIO})
-	if plan, err = newDirectoryPlan(disk, []string{"/a", "/d"}, "/a", 1, ""); err != nil || plan.Failed["/d"] == nil || len(plan.fresh) > 0 {
+	if plan, err = newDirectoryPlan(disk, []string{"/a", "/d"}, "/a", 1, ""); err != nil || plan.Failed["/d"] == nil ||
+		len(plan.fresh) > 0 {
 		t.Errorf("a new directory that cannot be read: %+v, %v", plan, err)
 	}
 }

@@ -21,7 +21,8 @@ func TestM029_log_directories_fail(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first, second, meta := filepath.Join(dir, "first"), filepath.Join(dir, "second"), filepath.Join(dir, "meta")
-	n, err := startFor(t.Context(), dir, "log.dirs="+first+","+second, "metadata.log.dir="+meta, "http.listen=", "broker.heartbeat.interval.ms=100", "log.segment.bytes=1048576")
+	n, err := startFor(t.Context(), dir, "log.dirs="+first+","+second, "metadata.log.dir="+meta, "http.listen=",
+		"broker.heartbeat.interval.ms=100", "log.segment.bytes=1048576")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +30,9 @@ func TestM029_log_directories_fail(t *testing.T) {
 	if _, err := kadm.NewClient(testutil.Client(t, n)).CreateTopic(t.Context(), 6, 1, nil, "t"); err != nil {
 		t.Fatal(err)
 	}
-	ids := map[string]kafka.UUID{first: testutil.MetaProperties(t, first).DirectoryID, second: testutil.MetaProperties(t, second).DirectoryID}
+	ids := map[string]kafka.UUID{
+		first: testutil.MetaProperties(t, first).DirectoryID, second: testutil.MetaProperties(t, second).DirectoryID,
+	}
 	placed := func() map[kafka.UUID][]int32 {
 		found := map[kafka.UUID][]int32{}
 		topic, _ := n.Quorum().Committed().Topic("t")

@@ -25,7 +25,9 @@ var update = flag.Bool("update", false, "regenerate the generated pages of docs/
 // regenerates them.
 func TestDocs(t *testing.T) {
 	t.Parallel()
-	for name, page := range map[string]string{"configuration.md": configurationPage(), "compatibility.md": compatibilityPage(), "metrics.md": metricsPage()} {
+	for name, page := range map[string]string{
+		"configuration.md": configurationPage(), "compatibility.md": compatibilityPage(), "metrics.md": metricsPage(),
+	} {
 		path := filepath.Join("..", "..", "docs", "reference", name)
 		if *update {
 			if err := os.WriteFile(path, []byte(page), 0o644); err != nil {
@@ -49,9 +51,16 @@ func metricsPage() string {
 
 Generated from the tables in the code; ` + "`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
 
-` + "`http.listen`" + ` (default ` + "`127.0.0.1:9644`" + `) serves ` + "`/metrics`" + ` in Prometheus's text format: the metrics below, those of the Go runtime (` + "`go_`" + `) and of the process (` + "`process_`" + `). The last column names the equivalent Apache Kafka MBean, for migrating dashboards and alerts. Kafka's ` + "`...PerSec`" + ` are counters here: take ` + "`rate(...[1m])`" + `; its percentiles come from ` + "`histogram_quantile`" + ` over the buckets.
+` + "`http.listen`" + ` (default ` + "`127.0.0.1:9644`" + `) serves ` + "`/metrics`" +
+		` in Prometheus's text format: the metrics below, those of the Go runtime (` + "`go_`" +
+		`) and of the process (` + "`process_`" +
+		`). The last column names the equivalent Apache Kafka MBean, for migrating dashboards and alerts. Kafka's ` +
+		"`...PerSec`" + ` are counters here: take ` + "`rate(...[1m])`" + `; its percentiles come from ` +
+		"`histogram_quantile`" + ` over the buckets.
 
-The number of series does not grow with partitions: per-partition metrics are served separately, at ` + "`/metrics/partitions?topic=NAME`" + `, and at most ` + "`metrics.max.topics`" + ` topics have series of their own. A topic gets them with its first traffic, the busiest first, and keeps them until it is deleted.
+The number of series does not grow with partitions: per-partition metrics are served separately, at ` +
+		"`/metrics/partitions?topic=NAME`" + `, and at most ` + "`metrics.max.topics`" +
+		` topics have series of their own. A topic gets them with its first traffic, the busiest first, and keeps them until it is deleted.
 `)
 	table := func(title string, metrics []telemetry.Metric) {
 		fmt.Fprintf(&b, "\n## %s\n\n| metric | kind | description | Kafka |\n| --- | --- | --- | --- |\n", title)
@@ -97,15 +106,22 @@ func configurationPage() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration
 
-Generated from the table that parses the settings; ` + "`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
+Generated from the table that parses the settings; ` + "`go test ./internal/node -run TestDocs -update`" +
+		` regenerates it.
 
-Names, types and defaults are Apache Kafka's. Sources in order of precedence: ` + "`--set name=value`" + `, the environment (` + "`STELE_`" + ` and the name in upper case with ` + "`_`" + ` for ` + "`.`" + `), the file of ` + "`--config`" + `, ` + "`--data-dir`" + ` (for ` + "`log.dirs`" + ` alone), the default. *Read-only* settings need a restart; *per-broker* and *cluster-wide* ones are changed with ` + "`stele config set --broker ID`" + ` or ` + "`--all-brokers`" + `. Names that are not known are kept, with a warning.
+Names, types and defaults are Apache Kafka's. Sources in order of precedence: ` + "`--set name=value`" +
+		`, the environment (` + "`STELE_`" + ` and the name in upper case with ` + "`_`" + ` for ` + "`.`" +
+		`), the file of ` + "`--config`" + `, ` + "`--data-dir`" + ` (for ` + "`log.dirs`" +
+		` alone), the default. *Read-only* settings need a restart; *per-broker* and *cluster-wide* ones are changed with ` +
+		"`stele config set --broker ID`" + ` or ` + "`--all-brokers`" +
+		`. Names that are not known are kept, with a warning.
 
 `)
 	section := func(title, lead string, defs []*config.Def, scope bool, want func(*config.Def) bool) {
 		fmt.Fprintf(&b, "## %s\n\n%s\n\n", title, lead)
 		if scope {
-			b.WriteString("| name | type | default | range | changes | description |\n| --- | --- | --- | --- | --- | --- |\n")
+			b.WriteString(
+				"| name | type | default | range | changes | description |\n| --- | --- | --- | --- | --- | --- |\n")
 		} else {
 			b.WriteString("| name | type | default | range | description |\n| --- | --- | --- | --- | --- |\n")
 		}
@@ -133,16 +149,22 @@ Names, types and defaults are Apache Kafka's. Sources in order of precedence: ` 
 	}
 	works := func(d *config.Def) bool { return d.Support.Level == config.Effective }
 	section("Node", "Broker and controller settings.", config.BrokerDefs(), true, works)
-	section("Topic", "Set with `stele topic create --config`, `stele topic alter --config` or `stele config set --topic`.", config.TopicDefs(), false, works)
+	section("Topic",
+		"Set with `stele topic create --config`, `stele topic alter --config` or `stele config set --topic`.",
+		config.TopicDefs(), false, works)
 	section("Group", "Settings of one consumer group.", config.GroupDefs(), false, works)
 	b.WriteString(providersSection)
 	for _, level := range []struct {
 		level       config.SupportLevel
 		title, lead string
 	}{
-		{config.Tuning, "Ignored with a warning", "A node logs a warning when one of these is set, at startup or dynamically."},
-		{config.Inactive, "Parameters of unsupported features", "A node starts with a warning, because Kafka's example " +
-			"files contain some of these. A dynamic change to a value other than the default is rejected."},
+		{
+			config.Tuning, "Ignored with a warning",
+			"A node logs a warning when one of these is set, at startup or dynamically.",
+		},
+		{config.Inactive, "Parameters of unsupported features",
+			"A node starts with a warning, because Kafka's example " +
+				"files contain some of these. A dynamic change to a value other than the default is rejected."},
 		{config.Unsupported, "Rejected", "A value other than the default is rejected, at startup and dynamically."},
 	} {
 		fmt.Fprintf(&b, "## %s\n\n%s\n\n| reason | settings |\n| --- | --- |\n", level.title, level.lead)
@@ -196,7 +218,8 @@ func compatibilityPage() string {
 	var b strings.Builder
 	b.WriteString(`# Compatibility
 
-Generated from the protocol table and the handlers that a node registers; ` + "`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
+Generated from the protocol table and the handlers that a node registers; ` +
+		"`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
 
 Kafka's column is what Apache Kafka 4.4.0 advertises. Stele does not advertise unsupported APIs, so clients fall back or report a clear error.
 
@@ -231,7 +254,9 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. Stele does not advertise u
 		}
 		fmt.Fprintf(&b, "| %d | %s | %s | %s | %s |\n", api.Key, api.Name, kafka, clients, controllers)
 	}
-	fmt.Fprintf(&b, "\nOf the %d APIs that Kafka serves to clients, %d are served and %d are not yet. Produce is advertised from version 0, as Kafka does, and served from 3. APIs marked never belong to KRaft; Stele's controllers use their own Raft transport ([differences](differences.md)).\n\n## Features\n\n| feature | levels | level of a new cluster |\n| --- | --- | --- |\n", count, count-missing, missing)
+	fmt.Fprintf(
+		&b, "\nOf the %d APIs that Kafka serves to clients, %d are served and %d are not yet. Produce is advertised from version 0, as Kafka does, and served from 3. APIs marked never belong to KRaft; Stele's controllers use their own Raft transport ([differences](differences.md)).\n\n## Features\n\n| feature | levels | level of a new cluster |\n| --- | --- | --- |\n",
+		count, count-missing, missing)
 	for _, f := range metadata.SupportedFeatures() {
 		fmt.Fprintf(&b, "| `%s` | %d-%d | %d |\n", f.Name, f.Min, f.Max, f.Default)
 	}

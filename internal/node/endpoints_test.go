@@ -44,7 +44,8 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 	for _, of := range []struct {
 		what string
 		ts   int64
-	}{{"earliest", core.EarliestTimestamp}, {"latest", core.LatestTimestamp}, {"earliest local", core.EarliestLocalTimestamp},
+	}{{"earliest", core.EarliestTimestamp}, {"latest", core.LatestTimestamp},
+		{"earliest local", core.EarliestLocalTimestamp},
 		{"earliest pending upload", core.EarliestPendingUploadTimestamp}} {
 		q.CurrentLeaderEpoch = current
 		at, err := l.Offset(ctx, q, of.ts)
@@ -84,7 +85,8 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 		case got[0].Diverging:
 			responses = append(responses, fmt.Sprintf("%s: diverging %+v", what, got[0].DivergingEpoch))
 		default:
-			responses = append(responses, fmt.Sprintf("%s: %d bytes, log start %d", what, len(got[0].Records), got[0].LogStart))
+			responses = append(responses, fmt.Sprintf("%s: %d bytes, log start %d", what, len(got[0].Records),
+				got[0].LogStart))
 		}
 	}
 	if current > 0 {
@@ -126,9 +128,11 @@ func TestLeaderEndpointsKeepOneContract(t *testing.T) {
 			}
 		}
 	}
-	check("an empty log", "empty", "earliest: (0,0)", "latest: (0,0)", "earliest local: (0,0)", "earliest pending upload: (-1,-1)",
+	check("an empty log", "empty", "earliest: (0,0)", "latest: (0,0)", "earliest local: (0,0)",
+		"earliest pending upload: (-1,-1)",
 		"end of -2: (-1,-1)", "end of -1: (-1,-1)", "end of 0: (0,0)", "end of 1: (-1,-1)")
-	check("genuine zeros", "t", "earliest: (0,0)", "latest: (10,0)", "earliest local: (0,0)", "earliest pending upload: (-1,-1)",
+	check("genuine zeros", "t", "earliest: (0,0)", "latest: (10,0)", "earliest local: (0,0)",
+		"earliest pending upload: (-1,-1)",
 		"end of -2: (-1,-1)", "end of -1: (-1,-1)", "end of 0: (10,0)")
 	n.Stop()
 	if n, err = startFor(t.Context(), dir); err != nil {
@@ -139,7 +143,8 @@ func TestLeaderEndpointsKeepOneContract(t *testing.T) {
 		t.Fatal(err)
 	}
 	e := p.Role().LeaderEpoch
-	check("a later reign without records", "t", "earliest: (0,0)", fmt.Sprintf("latest: (10,%d)", e), "earliest local: (0,0)", "earliest pending upload: (-1,-1)",
+	check("a later reign without records", "t", "earliest: (0,0)", fmt.Sprintf("latest: (10,%d)", e),
+		"earliest local: (0,0)", "earliest pending upload: (-1,-1)",
 		"end of -2: (-1,-1)", "end of -1: (-1,-1)", "end of 0: (10,0)")
 }
 
@@ -158,7 +163,8 @@ func createTopic(t *testing.T, cl *kgo.Client, name string) {
 func produceTo(t *testing.T, cl *kgo.Client, topic string, count int) {
 	t.Helper()
 	for i := range count {
-		if err := cl.ProduceSync(t.Context(), &kgo.Record{Topic: topic, Value: fmt.Append(nil, i)}).FirstErr(); err != nil {
+		if err := cl.ProduceSync(t.Context(),
+			&kgo.Record{Topic: topic, Value: fmt.Append(nil, i)}).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -170,7 +176,10 @@ func TestE078_AlterReplicaLogDirs(t *testing.T) {
 	t.Parallel()
 	base := t.TempDir()
 	a, b := filepath.Join(base, "a"), filepath.Join(base, "b")
-	set := []string{"log.dirs=" + a + "," + b, "metadata.log.dir=" + filepath.Join(base, "m"), "replica.alter.log.dirs.io.max.bytes.per.second=1"}
+	set := []string{
+		"log.dirs=" + a + "," + b, "metadata.log.dir=" + filepath.Join(base, "m"),
+		"replica.alter.log.dirs.io.max.bytes.per.second=1",
+	}
 	n, err := startFor(t.Context(), base, set...)
 	if err != nil {
 		t.Fatal(err)
@@ -212,7 +221,10 @@ func TestE078_AlterReplicaLogDirs(t *testing.T) {
 		dir, topic string
 		partition  int32
 		code       int16
-	}{{filepath.Join(base, "nowhere"), "t", 0, 57}, {"b", "t", 0, 57}, {from, "t", 0, 0}, {to, "t", 7, 3}, {to, "no", 0, 3}, {to, "t", 0, 0}, {to, "t", 0, 0}} {
+	}{
+		{filepath.Join(base, "nowhere"), "t", 0, 57}, {"b", "t", 0, 57}, {from, "t", 0, 0}, {to, "t", 7, 3},
+		{to, "no", 0, 3}, {to, "t", 0, 0}, {to, "t", 0, 0},
+	} {
 		if code := move(c.dir, c.topic, c.partition); code != c.code {
 			t.Errorf("%s-%d to %s: %d, want %d", c.topic, c.partition, c.dir, code, c.code)
 		}

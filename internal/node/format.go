@@ -60,9 +60,11 @@ func DescribeDirectories(fsys vfs.FS, c *config.Broker) (views []DirectoryInfo, 
 			}
 			switch {
 			case cluster != "" && cluster != props.ClusterID:
-				failure("belongs to another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
+				failure("belongs to another cluster",
+					fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
 			case props.NodeID != nil && *props.NodeID != node:
-				failure("belongs to another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
+				failure("belongs to another node",
+					fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
 			}
 			if cluster == "" {
 				cluster = props.ClusterID
@@ -104,12 +106,18 @@ type FormatOptions struct {
 // ErrFormatOptions is wrapped by errors for FormatOptions that contradict the node's settings.
 var ErrFormatOptions = errors.New("invalid option")
 
-// Format formats the node's missing or empty directories, as its first start would, and returns them with the cluster ID.
+// Format formats the node's missing or empty directories, as its first start would, and returns them with the cluster
+// ID.
 func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster string, err error) {
 	opts := Options{}.withDefaults()
-	n := &Node{config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")), readiness: telemetry.NewReadiness(), newLevel: o.MetadataVersion, standalone: o.Standalone}
+	n := &Node{
+		config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")),
+		readiness: telemetry.NewReadiness(), newLevel: o.MetadataVersion, standalone: o.Standalone,
+	}
 	if o.Standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
-		return nil, "", fmt.Errorf("%w: --standalone requires the controller role and no other nodes in controller.quorum.voters", ErrFormatOptions)
+		return nil, "",
+			fmt.Errorf("%w: --standalone requires the controller role and no other nodes in controller.quorum.voters",
+				ErrFormatOptions)
 	}
 	if err := n.planDirectories(); err != nil {
 		return nil, "", err
@@ -122,7 +130,9 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 		if o.IgnoreFormatted {
 			return []string{}, n.plan.ClusterID, nil
 		}
-		return nil, "", fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: see `stele storage info`, or pass --ignore-formatted", c.MetadataDir(), n.id, n.plan.ClusterID)
+		return nil, "",
+			fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: see `stele storage info`, or pass --ignore-formatted",
+				c.MetadataDir(), n.id, n.plan.ClusterID)
 	}
 	if c.HasRole("controller") && o.MetadataVersion != metadata.LevelLatest {
 		voters, err := n.staticVoters()
@@ -130,7 +140,9 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 			return nil, "", err
 		}
 		if len(voters) > 1 {
-			return nil, "", fmt.Errorf("%w: --metadata-version %d: a quorum of several voters always starts at level %d", ErrFormatOptions, o.MetadataVersion, metadata.LevelLatest)
+			return nil, "",
+				fmt.Errorf("%w: --metadata-version %d: a quorum of several voters always starts at level %d",
+					ErrFormatOptions, o.MetadataVersion, metadata.LevelLatest)
 		}
 	}
 	defer n.Kill()

@@ -40,8 +40,10 @@ func (z *fuzzed) start(t testing.TB) {
 	if z.dir, err = os.MkdirTemp("", "stele-fuzz"); err != nil {
 		t.Fatal(err)
 	}
-	z.n, err = startFor(context.Background(), z.dir, "auto.create.topics.enable=false", "offsets.topic.num.partitions=1",
-		"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "log.segment.bytes=1048576", "log.index.size.max.bytes=4096")
+	z.n, err = startFor(context.Background(), z.dir, "auto.create.topics.enable=false",
+		"offsets.topic.num.partitions=1",
+		"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "log.segment.bytes=1048576",
+		"log.index.size.max.bytes=4096")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +64,8 @@ func (z *fuzzed) start(t testing.TB) {
 	// FindCoordinator creates the internal topics, without which no request reaches a coordinator.
 	for kind := range int8(2) {
 		find := kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "g", CoordinatorType: kind}
-		if _, err := z.request(fuzzFrame(t, find.Key(), find.Version, find.AppendTo(nil)), false, 10*time.Second); err != nil {
+		if _, err := z.request(fuzzFrame(t, find.Key(), find.Version, find.AppendTo(nil)), false,
+			10*time.Second); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -157,7 +160,8 @@ func fuzzSeed(v reflect.Value, name string, depth int) {
 		}
 	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
 		switch name {
-		case "CurrentLeaderEpoch", "LeaderEpoch", "LastFetchedEpoch", "ReplicaID", "Generation", "LogStartOffset", "ProducerID", "ProducerEpoch":
+		case "CurrentLeaderEpoch", "LeaderEpoch", "LastFetchedEpoch", "ReplicaID", "Generation", "LogStartOffset",
+			"ProducerID", "ProducerEpoch":
 			v.SetInt(-1)
 		case "SessionTimeoutMillis", "RebalanceTimeoutMillis":
 			v.SetInt(10000)
@@ -218,8 +222,10 @@ func FuzzFrames(f *testing.F) {
 		response, _ := z.request(frame, controller, fuzzParked)
 		if measured {
 			runtime.ReadMemStats(&after)
-			if made, most := after.TotalAlloc-before.TotalAlloc, uint64(16<<20+500*len(frame)+20*len(response)); made > most {
-				t.Fatalf("%s version %d: %d bytes of memory for a request of %d and a response of %d", api.Name, v, made, len(frame), len(response))
+			if made, most := after.TotalAlloc-before.TotalAlloc,
+				uint64(16<<20+500*len(frame)+20*len(response)); made > most {
+				t.Fatalf("%s version %d: %d bytes of memory for a request of %d and a response of %d", api.Name, v,
+					made, len(frame), len(response))
 			}
 		}
 		if n := z.n.server.Stats().Panics; n != 0 {

@@ -34,7 +34,8 @@ func TestOffsetFetchAuthorizesTopics(t *testing.T) {
 	commit.Topics = append(commit.Topics, topic)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if resp, err := broker.RequestVersion(ctx, commit, 8); err != nil || resp.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode != 0 {
+	if resp, err := broker.RequestVersion(ctx, commit, 8); err != nil ||
+		resp.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode != 0 {
 		t.Fatalf("%+v, %v", resp, err)
 	}
 	fetch := func(topics []kmsg.OffsetFetchRequestTopic) *kmsg.OffsetFetchResponse {
@@ -56,7 +57,8 @@ func TestOffsetFetchAuthorizesTopics(t *testing.T) {
 	}
 	one := kmsg.NewOffsetFetchRequestTopic()
 	one.Topic, one.Partitions = "t", []int32{0}
-	if got := fetch([]kmsg.OffsetFetchRequestTopic{one}); len(got.Topics) != 1 || got.Topics[0].Partitions[0].ErrorCode != 29 {
+	if got := fetch([]kmsg.OffsetFetchRequestTopic{one}); len(got.Topics) != 1 ||
+		got.Topics[0].Partitions[0].ErrorCode != 29 {
 		t.Errorf("by name, without DESCRIBE on the topic: %+v", got)
 	}
 }

@@ -15,7 +15,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // startFor starts a node on free ports and waits until it is ready.
 func startFor(ctx context.Context, dir string, set ...string) (*Node, error) {
-	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: append([]string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen="}, set...)})
+	c, _, err := config.Parse(config.Sources{
+		DataDir: dir,
+		Set:     append([]string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen="}, set...),
+	})
 	if err != nil {
 		return nil, err
 	}

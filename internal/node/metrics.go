@@ -83,100 +83,216 @@ func (n *Node) started() { n.running.Store(true) }
 var nodeMetrics telemetry.Catalog
 
 var (
-	metricController     = nodeMetrics.Gauge("stele_active_controller", "1 on the node whose controller is active.", "kafka.controller:type=KafkaController,name=ActiveControllerCount")
-	metricHighWatermark  = nodeMetrics.Gauge("stele_metadata_high_watermark", "Offset below which the metadata log is committed, -1 while unknown.", "kafka.server:type=raft-metrics high-watermark")
-	metricQuorumEpoch    = nodeMetrics.Gauge("stele_quorum_leader_epoch", "Epoch of the metadata quorum.", "kafka.server:type=raft-metrics current-epoch")
-	metricTopics         = nodeMetrics.Gauge("stele_cluster_topics", "Topics in the cluster. Reported by the active controller.", "kafka.controller:type=KafkaController,name=GlobalTopicCount")
-	metricAllPartitions  = nodeMetrics.Gauge("stele_cluster_partitions", "Partitions in the cluster. Reported by the active controller.", "kafka.controller:type=KafkaController,name=GlobalPartitionCount")
-	metricLeaderless     = nodeMetrics.Gauge("stele_cluster_leaderless_partitions", "Partitions without a leader. Reported by the active controller.", "kafka.controller:type=KafkaController,name=OfflinePartitionsCount")
-	metricNotPreferred   = nodeMetrics.Gauge("stele_cluster_not_preferred_leaders", "Partitions not led by their preferred replica. Reported by the active controller.", "kafka.controller:type=KafkaController,name=PreferredReplicaImbalanceCount")
-	metricBrokers        = nodeMetrics.Gauge("stele_cluster_brokers", "Registered brokers, by state. Reported by the active controller.", "kafka.controller:type=KafkaController,name=ActiveBrokerCount and FencedBrokerCount")
-	metricBrokerState    = nodeMetrics.Gauge("stele_broker_state", "Broker state, numbered as in Kafka; 3 is running.", "kafka.server:type=KafkaServer,name=BrokerState")
-	metricBrokerEpoch    = nodeMetrics.Gauge("stele_broker_epoch", "Broker epoch; -1 before registration.", "")
-	metricImageOffset    = nodeMetrics.Gauge("stele_metadata_image_offset", "Last metadata offset that this broker has applied.", "kafka.server:type=broker-metadata-metrics last-applied-record-offset")
-	metricImageLag       = nodeMetrics.Gauge("stele_metadata_lag_seconds", "Seconds since this broker's metadata was last known to be current; normally at most 0.5.", "kafka.server:type=broker-metadata-metrics last-applied-record-lag-ms")
-	metricPartitions     = nodeMetrics.Gauge("stele_partitions", "Partitions with a replica on this broker.", "kafka.server:type=ReplicaManager,name=PartitionCount")
-	metricLeaders        = nodeMetrics.Gauge("stele_leaders", "Partitions led by this broker.", "kafka.server:type=ReplicaManager,name=LeaderCount")
-	metricOffline        = nodeMetrics.Gauge("stele_offline_partitions", "Local replicas whose log or log directory has failed.", "kafka.server:type=ReplicaManager,name=OfflineReplicaCount")
-	metricFailed         = nodeMetrics.Gauge("stele_failed_partitions", "Follower replicas that stopped fetching after a local error, until the next leader epoch.", "kafka.server:type=ReplicaFetcherManager,name=FailedPartitionsCount")
-	metricUnderReplica   = nodeMetrics.Gauge("stele_under_replicated_partitions", "Partitions led by this broker whose ISR is smaller than the replica set.", "kafka.server:type=ReplicaManager,name=UnderReplicatedPartitions")
-	metricUnderMinISR    = nodeMetrics.Gauge("stele_under_min_isr_partitions", "Partitions led by this broker whose ISR is smaller than min.insync.replicas.", "kafka.server:type=ReplicaManager,name=UnderMinIsrPartitionCount")
-	metricAtMinISR       = nodeMetrics.Gauge("stele_at_min_isr_partitions", "Partitions led by this broker whose ISR size equals min.insync.replicas.", "kafka.server:type=ReplicaManager,name=AtMinIsrPartitionCount")
-	metricISRChanges     = nodeMetrics.Counter("stele_isr_changes_total", "Committed ISR shrinks and expansions of partitions led by this broker.", "kafka.server:type=ReplicaManager,name=IsrShrinksPerSec and IsrExpandsPerSec")
-	metricRoles          = nodeMetrics.Counter("stele_leader_changes_total", "Leader or leader epoch changes, by this broker's new role.", "kafka.controller:type=ControllerStats,name=LeaderElectionRateAndTimeMs")
-	metricUnclean        = nodeMetrics.Counter("stele_unclean_elections_total", "Unclean elections won by this broker.", "kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
-	metricTruncated      = nodeMetrics.Counter("stele_truncated_offsets_total", "Offsets truncated by followers: above the high watermark (uncommitted), or below it (committed) after an unclean election or disk loss.", "")
-	metricLogEvents      = nodeMetrics.Counter("stele_log_events_total", "Truncations, log start offset changes, recoveries and other log events.", "")
-	metricEvents         = nodeMetrics.Counter("stele_events_total", "Recorded events, by kind; `stele events` lists them.", "")
-	metricEventsLost     = nodeMetrics.Counter("stele_events_lost_total", "Events coalesced by rate limiting, or evicted before they were written to __stele_events.", "")
-	metricEpochsRejected = nodeMetrics.Counter("stele_epochs_refused_total", "Requests rejected for an older (fenced) or newer (unknown) leader epoch.", "")
-	metricProduceTimeout = nodeMetrics.Counter("stele_produce_timeouts_total", "Partitions of Produce requests that were not acknowledged in time.", "kafka.server:type=DelayedOperationExpirationMetrics,name=ExpiresPerSec")
-	metricWaiting        = nodeMetrics.Gauge("stele_waiting_requests", "Delayed requests waiting for records, replication or a timeout.", "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize")
-	metricProducers      = nodeMetrics.Gauge("stele_producer_ids", "Producer state entries, summed over local replicas.", "kafka.server:type=ReplicaManager,name=ProducerIdCount")
-	metricLateTxns       = nodeMetrics.Gauge("stele_late_transactions", "Local replicas with a transaction open for longer than transaction.max.timeout.ms plus five minutes.", "kafka.server:type=ReplicaManager,name=PartitionsWithLateTransactionsCount")
-	metricRecordsIn      = nodeMetrics.Counter("stele_records_in_total", "Records appended for clients.", "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec")
-	metricBytesIn        = nodeMetrics.Counter("stele_bytes_in_total", "Bytes of record batches appended for clients.", "kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec")
-	metricBytesOut       = nodeMetrics.Counter("stele_bytes_out_total", "Bytes of record batches sent to consumers.", "kafka.server:type=BrokerTopicMetrics,name=BytesOutPerSec")
-	metricBytesFollowers = nodeMetrics.Counter("stele_replication_bytes_out_total", "Bytes of record batches sent to followers.", "kafka.server:type=BrokerTopicMetrics,name=ReplicationBytesOutPerSec")
-	metricBytesRejected  = nodeMetrics.Counter("stele_bytes_rejected_total", "Bytes of rejected record batches.", "kafka.server:type=BrokerTopicMetrics,name=BytesRejectedPerSec")
-	metricProduces       = nodeMetrics.Counter("stele_produce_partitions_total", "Partitions in Produce requests.", "kafka.server:type=BrokerTopicMetrics,name=TotalProduceRequestsPerSec")
-	metricProducesFailed = nodeMetrics.Counter("stele_produce_failures_total", "Partitions in Produce requests that returned an error.", "kafka.server:type=BrokerTopicMetrics,name=FailedProduceRequestsPerSec")
-	metricFetches        = nodeMetrics.Counter("stele_fetch_partitions_total", "Partitions in consumers' Fetch requests.", "kafka.server:type=BrokerTopicMetrics,name=TotalFetchRequestsPerSec")
-	metricFetchesFailed  = nodeMetrics.Counter("stele_fetch_failures_total", "Partitions in Fetch requests that returned an error.", "kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec")
-	metricGroups         = nodeMetrics.Gauge("stele_groups", "Groups coordinated by this broker, by state.", "kafka.server:type=group-coordinator-metrics group-count (NumGroups, NumGroupsStable, ...)")
-	metricMembers        = nodeMetrics.Gauge("stele_group_members", "Members of groups coordinated by this broker.", "")
-	metricOffsets        = nodeMetrics.Gauge("stele_group_offsets", "Committed offsets held by this broker's coordinator.", "kafka.coordinator.group:type=GroupMetadataManager,name=NumOffsets")
-	metricShards         = nodeMetrics.Gauge("stele_group_shards", "Partitions of __consumer_offsets loaded by this broker.", "kafka.server:type=group-coordinator-metrics num-partitions")
-	metricTxnIDs         = nodeMetrics.Gauge("stele_transactional_ids", "Transactional IDs coordinated by this broker, by state.", "")
-	metricTxnCommits     = nodeMetrics.Counter("stele_transactions_committed_total", "Transactions committed by this broker's coordinator.", "")
-	metricTxnAborts      = nodeMetrics.Counter("stele_transactions_aborted_total", "Transactions aborted by this broker's coordinator, for any reason.", "")
-	metricTxnTimeouts    = nodeMetrics.Counter("stele_transactions_timed_out_total", "Transactions aborted because they exceeded their timeout.", "")
-	metricTxnMarkers     = nodeMetrics.Gauge("stele_transaction_markers_waiting", "Transaction markers waiting to be written.", "kafka.coordinator.transaction:type=TransactionMarkerChannelManager,name=UnknownDestinationQueueSize and the like")
-	metricTxnShards      = nodeMetrics.Gauge("stele_transaction_shards", "Partitions of __transaction_state loaded by this broker.", "")
-	metricShardsOut      = nodeMetrics.Gauge("stele_coordinator_shards_unavailable", "Coordinator partitions led by this broker that are loading or have failed, by topic and state.", "kafka.server:type=group-coordinator-metrics num-partitions")
-	metricShardQueue     = nodeMetrics.Gauge("stele_coordinator_queued_events", "Requests that wait for their coordinator shard, by topic.", "kafka.server:type=group-coordinator-metrics event-queue-size")
-	metricShardLoads     = nodeMetrics.Counter("stele_coordinator_loads_total", "Coordinator shards that were loaded, by topic.", "")
-	metricShardLoadTime  = nodeMetrics.Counter("stele_coordinator_load_seconds_total", "Seconds spent loading coordinator shards, by topic.", "kafka.server:type=group-coordinator-metrics partition-load-time-avg")
-	metricShardBatches   = nodeMetrics.Counter("stele_coordinator_batches_total", "Batches that coordinators appended, by topic.", "kafka.server:type=group-coordinator-metrics batch-flush-rate")
-	metricShardRecords   = nodeMetrics.Counter("stele_coordinator_records_total", "Records that coordinators appended, by topic.", "")
-	metricShardFailures  = nodeMetrics.Counter("stele_coordinator_failed_batches_total", "Batches of coordinators that could not be appended, or were not replicated in time, by topic.", "")
-	metricDirOnline      = nodeMetrics.Gauge("stele_log_dir_online", "1 if the log directory is online.", "kafka.log:type=LogManager,name=LogDirectoryOffline (the opposite)")
-	metricDirBytes       = nodeMetrics.Gauge("stele_log_dir_bytes", "Size of the volume that a log directory is on.", "")
-	metricDirUsable      = nodeMetrics.Gauge("stele_log_dir_usable_bytes", "Free bytes on the log directory's volume.", "")
-	metricDirLevel       = nodeMetrics.Gauge("stele_log_dir_room_level", "Disk space level of the log directory: 0 plenty, 1 filling, 2 soft limit, 3 reserve.", "")
-	metricDirFillRate    = nodeMetrics.Gauge("stele_log_dir_fill_bytes_per_second", "Fill rate of the log directory's volume; negative while space is freed, absent if unknown.", "")
-	metricDirLeft        = nodeMetrics.Gauge("stele_log_dir_seconds_to_full", "Estimated seconds until client writes are rejected; absent if the volume is not filling.", "")
-	metricDirRejected    = nodeMetrics.Counter("stele_log_dir_refused_writes_total", "Client batches rejected because free disk space reached the reserve.", "")
-	metricDirThrottled   = nodeMetrics.Counter("stele_log_dir_throttle_seconds_total", "Throttle time imposed on producers because the log directory was nearly full.", "")
-	metricOpenFiles      = nodeMetrics.Gauge("stele_log_open_files", "Open segment files, limited by log.max.open.files.", "")
-	metricFilesOpened    = nodeMetrics.Counter("stele_log_files_opened_total", "Segment files opened; a high rate means that log.max.open.files is too low.", "")
-	metricLogBytes       = nodeMetrics.Gauge("stele_log_bytes", "Bytes of all segments in a log directory.", "kafka.log:type=Log,name=Size, summed up")
-	metricCleanerPasses  = nodeMetrics.Counter("stele_cleaner_passes_total", "Completed log compactions.", "kafka.log:type=LogCleaner,name=cleaner-recopy-percent and the like")
-	metricCleanerBytes   = nodeMetrics.Counter("stele_cleaner_bytes_total", "Segment bytes before and after compaction.", "")
-	metricCleanerDirty   = nodeMetrics.Gauge("stele_cleaner_max_dirty_ratio", "Highest dirty ratio of any compacted log at the cleaner's last check.", "kafka.log:type=LogCleanerManager,name=max-dirty-percent")
-	metricUncleanable    = nodeMetrics.Gauge("stele_log_uncleanable", "1 for a partition whose compaction stopped at an unreadable offset; it is retried after a restart.", "kafka.log:type=LogCleanerManager,name=uncleanable-partitions-count")
-	metricUncleanBytes   = nodeMetrics.Gauge("stele_log_uncleanable_bytes", "Bytes of partitions whose compaction has stopped.", "kafka.log:type=LogCleanerManager,name=uncleanable-bytes")
-	metricTopicsShown    = nodeMetrics.Gauge("stele_topics_shown", "Topics with per-topic series, at most metrics.max.topics.", "")
+	metricController = nodeMetrics.Gauge("stele_active_controller", "1 on the node whose controller is active.",
+		"kafka.controller:type=KafkaController,name=ActiveControllerCount")
+	metricHighWatermark = nodeMetrics.Gauge("stele_metadata_high_watermark",
+		"Offset below which the metadata log is committed, -1 while unknown.",
+		"kafka.server:type=raft-metrics high-watermark")
+	metricQuorumEpoch = nodeMetrics.Gauge("stele_quorum_leader_epoch", "Epoch of the metadata quorum.",
+		"kafka.server:type=raft-metrics current-epoch")
+	metricTopics = nodeMetrics.Gauge("stele_cluster_topics",
+		"Topics in the cluster. Reported by the active controller.",
+		"kafka.controller:type=KafkaController,name=GlobalTopicCount")
+	metricAllPartitions = nodeMetrics.Gauge("stele_cluster_partitions",
+		"Partitions in the cluster. Reported by the active controller.",
+		"kafka.controller:type=KafkaController,name=GlobalPartitionCount")
+	metricLeaderless = nodeMetrics.Gauge("stele_cluster_leaderless_partitions",
+		"Partitions without a leader. Reported by the active controller.",
+		"kafka.controller:type=KafkaController,name=OfflinePartitionsCount")
+	metricNotPreferred = nodeMetrics.Gauge("stele_cluster_not_preferred_leaders",
+		"Partitions not led by their preferred replica. Reported by the active controller.",
+		"kafka.controller:type=KafkaController,name=PreferredReplicaImbalanceCount")
+	metricBrokers = nodeMetrics.Gauge("stele_cluster_brokers",
+		"Registered brokers, by state. Reported by the active controller.",
+		"kafka.controller:type=KafkaController,name=ActiveBrokerCount and FencedBrokerCount")
+	metricBrokerState = nodeMetrics.Gauge("stele_broker_state", "Broker state, numbered as in Kafka; 3 is running.",
+		"kafka.server:type=KafkaServer,name=BrokerState")
+	metricBrokerEpoch = nodeMetrics.Gauge("stele_broker_epoch", "Broker epoch; -1 before registration.", "")
+	metricImageOffset = nodeMetrics.Gauge("stele_metadata_image_offset",
+		"Last metadata offset that this broker has applied.",
+		"kafka.server:type=broker-metadata-metrics last-applied-record-offset")
+	metricImageLag = nodeMetrics.Gauge("stele_metadata_lag_seconds",
+		"Seconds since this broker's metadata was last known to be current; normally at most 0.5.",
+		"kafka.server:type=broker-metadata-metrics last-applied-record-lag-ms")
+	metricPartitions = nodeMetrics.Gauge("stele_partitions", "Partitions with a replica on this broker.",
+		"kafka.server:type=ReplicaManager,name=PartitionCount")
+	metricLeaders = nodeMetrics.Gauge("stele_leaders", "Partitions led by this broker.",
+		"kafka.server:type=ReplicaManager,name=LeaderCount")
+	metricOffline = nodeMetrics.Gauge("stele_offline_partitions",
+		"Local replicas whose log or log directory has failed.",
+		"kafka.server:type=ReplicaManager,name=OfflineReplicaCount")
+	metricFailed = nodeMetrics.Gauge("stele_failed_partitions",
+		"Follower replicas that stopped fetching after a local error, until the next leader epoch.",
+		"kafka.server:type=ReplicaFetcherManager,name=FailedPartitionsCount")
+	metricUnderReplica = nodeMetrics.Gauge("stele_under_replicated_partitions",
+		"Partitions led by this broker whose ISR is smaller than the replica set.",
+		"kafka.server:type=ReplicaManager,name=UnderReplicatedPartitions")
+	metricUnderMinISR = nodeMetrics.Gauge("stele_under_min_isr_partitions",
+		"Partitions led by this broker whose ISR is smaller than min.insync.replicas.",
+		"kafka.server:type=ReplicaManager,name=UnderMinIsrPartitionCount")
+	metricAtMinISR = nodeMetrics.Gauge("stele_at_min_isr_partitions",
+		"Partitions led by this broker whose ISR size equals min.insync.replicas.",
+		"kafka.server:type=ReplicaManager,name=AtMinIsrPartitionCount")
+	metricISRChanges = nodeMetrics.Counter("stele_isr_changes_total",
+		"Committed ISR shrinks and expansions of partitions led by this broker.",
+		"kafka.server:type=ReplicaManager,name=IsrShrinksPerSec and IsrExpandsPerSec")
+	metricRoles = nodeMetrics.Counter("stele_leader_changes_total",
+		"Leader or leader epoch changes, by this broker's new role.",
+		"kafka.controller:type=ControllerStats,name=LeaderElectionRateAndTimeMs")
+	metricUnclean = nodeMetrics.Counter("stele_unclean_elections_total", "Unclean elections won by this broker.",
+		"kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
+	metricTruncated = nodeMetrics.Counter("stele_truncated_offsets_total",
+		"Offsets truncated by followers: above the high watermark (uncommitted), or below it (committed) after an unclean election or disk loss.", "")
+	metricLogEvents = nodeMetrics.Counter("stele_log_events_total",
+		"Truncations, log start offset changes, recoveries and other log events.", "")
+	metricEvents = nodeMetrics.Counter("stele_events_total",
+		"Recorded events, by kind; `stele events` lists them.", "")
+	metricEventsLost = nodeMetrics.Counter("stele_events_lost_total",
+		"Events coalesced by rate limiting, or evicted before they were written to __stele_events.", "")
+	metricEpochsRejected = nodeMetrics.Counter("stele_epochs_refused_total",
+		"Requests rejected for an older (fenced) or newer (unknown) leader epoch.", "")
+	metricProduceTimeout = nodeMetrics.Counter("stele_produce_timeouts_total",
+		"Partitions of Produce requests that were not acknowledged in time.",
+		"kafka.server:type=DelayedOperationExpirationMetrics,name=ExpiresPerSec")
+	metricWaiting = nodeMetrics.Gauge("stele_waiting_requests",
+		"Delayed requests waiting for records, replication or a timeout.",
+		"kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize")
+	metricProducers = nodeMetrics.Gauge("stele_producer_ids",
+		"Producer state entries, summed over local replicas.", "kafka.server:type=ReplicaManager,name=ProducerIdCount")
+	metricLateTxns = nodeMetrics.Gauge("stele_late_transactions",
+		"Local replicas with a transaction open for longer than transaction.max.timeout.ms plus five minutes.",
+		"kafka.server:type=ReplicaManager,name=PartitionsWithLateTransactionsCount")
+	metricRecordsIn = nodeMetrics.Counter("stele_records_in_total", "Records appended for clients.",
+		"kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec")
+	metricBytesIn = nodeMetrics.Counter("stele_bytes_in_total", "Bytes of record batches appended for clients.",
+		"kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec")
+	metricBytesOut = nodeMetrics.Counter("stele_bytes_out_total", "Bytes of record batches sent to consumers.",
+		"kafka.server:type=BrokerTopicMetrics,name=BytesOutPerSec")
+	metricBytesFollowers = nodeMetrics.Counter("stele_replication_bytes_out_total",
+		"Bytes of record batches sent to followers.",
+		"kafka.server:type=BrokerTopicMetrics,name=ReplicationBytesOutPerSec")
+	metricBytesRejected = nodeMetrics.Counter("stele_bytes_rejected_total", "Bytes of rejected record batches.",
+		"kafka.server:type=BrokerTopicMetrics,name=BytesRejectedPerSec")
+	metricProduces = nodeMetrics.Counter("stele_produce_partitions_total", "Partitions in Produce requests.",
+		"kafka.server:type=BrokerTopicMetrics,name=TotalProduceRequestsPerSec")
+	metricProducesFailed = nodeMetrics.Counter("stele_produce_failures_total",
+		"Partitions in Produce requests that returned an error.",
+		"kafka.server:type=BrokerTopicMetrics,name=FailedProduceRequestsPerSec")
+	metricFetches = nodeMetrics.Counter("stele_fetch_partitions_total",
+		"Partitions in consumers' Fetch requests.",
+		"kafka.server:type=BrokerTopicMetrics,name=TotalFetchRequestsPerSec")
+	metricFetchesFailed = nodeMetrics.Counter("stele_fetch_failures_total",
+		"Partitions in Fetch requests that returned an error.",
+		"kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec")
+	metricGroups = nodeMetrics.Gauge("stele_groups", "Groups coordinated by this broker, by state.",
+		"kafka.server:type=group-coordinator-metrics group-count (NumGroups, NumGroupsStable, ...)")
+	metricMembers = nodeMetrics.Gauge("stele_group_members", "Members of groups coordinated by this broker.", "")
+	metricOffsets = nodeMetrics.Gauge("stele_group_offsets",
+		"Committed offsets held by this broker's coordinator.",
+		"kafka.coordinator.group:type=GroupMetadataManager,name=NumOffsets")
+	metricShards = nodeMetrics.Gauge("stele_group_shards",
+		"Partitions of __consumer_offsets loaded by this broker.",
+		"kafka.server:type=group-coordinator-metrics num-partitions")
+	metricTxnIDs = nodeMetrics.Gauge("stele_transactional_ids",
+		"Transactional IDs coordinated by this broker, by state.", "")
+	metricTxnCommits = nodeMetrics.Counter("stele_transactions_committed_total",
+		"Transactions committed by this broker's coordinator.", "")
+	metricTxnAborts = nodeMetrics.Counter("stele_transactions_aborted_total",
+		"Transactions aborted by this broker's coordinator, for any reason.", "")
+	metricTxnTimeouts = nodeMetrics.Counter("stele_transactions_timed_out_total",
+		"Transactions aborted because they exceeded their timeout.", "")
+	metricTxnMarkers = nodeMetrics.Gauge("stele_transaction_markers_waiting",
+		"Transaction markers waiting to be written.",
+		"kafka.coordinator.transaction:type=TransactionMarkerChannelManager,name=UnknownDestinationQueueSize and the like")
+	metricTxnShards = nodeMetrics.Gauge("stele_transaction_shards",
+		"Partitions of __transaction_state loaded by this broker.", "")
+	metricShardsOut = nodeMetrics.Gauge("stele_coordinator_shards_unavailable",
+		"Coordinator partitions led by this broker that are loading or have failed, by topic and state.",
+		"kafka.server:type=group-coordinator-metrics num-partitions")
+	metricShardQueue = nodeMetrics.Gauge("stele_coordinator_queued_events",
+		"Requests that wait for their coordinator shard, by topic.",
+		"kafka.server:type=group-coordinator-metrics event-queue-size")
+	metricShardLoads = nodeMetrics.Counter("stele_coordinator_loads_total",
+		"Coordinator shards that were loaded, by topic.", "")
+	metricShardLoadTime = nodeMetrics.Counter("stele_coordinator_load_seconds_total",
+		"Seconds spent loading coordinator shards, by topic.",
+		"kafka.server:type=group-coordinator-metrics partition-load-time-avg")
+	metricShardBatches = nodeMetrics.Counter("stele_coordinator_batches_total",
+		"Batches that coordinators appended, by topic.", "kafka.server:type=group-coordinator-metrics batch-flush-rate")
+	metricShardRecords = nodeMetrics.Counter("stele_coordinator_records_total",
+		"Records that coordinators appended, by topic.", "")
+	metricShardFailures = nodeMetrics.Counter("stele_coordinator_failed_batches_total",
+		"Batches of coordinators that could not be appended, or were not replicated in time, by topic.", "")
+	metricDirOnline = nodeMetrics.Gauge("stele_log_dir_online", "1 if the log directory is online.",
+		"kafka.log:type=LogManager,name=LogDirectoryOffline (the opposite)")
+	metricDirBytes = nodeMetrics.Gauge("stele_log_dir_bytes", "Size of the volume that a log directory is on.",
+		"")
+	metricDirUsable = nodeMetrics.Gauge("stele_log_dir_usable_bytes", "Free bytes on the log directory's volume.",
+		"")
+	metricDirLevel = nodeMetrics.Gauge("stele_log_dir_room_level",
+		"Disk space level of the log directory: 0 plenty, 1 filling, 2 soft limit, 3 reserve.", "")
+	metricDirFillRate = nodeMetrics.Gauge("stele_log_dir_fill_bytes_per_second",
+		"Fill rate of the log directory's volume; negative while space is freed, absent if unknown.", "")
+	metricDirLeft = nodeMetrics.Gauge("stele_log_dir_seconds_to_full",
+		"Estimated seconds until client writes are rejected; absent if the volume is not filling.", "")
+	metricDirRejected = nodeMetrics.Counter("stele_log_dir_refused_writes_total",
+		"Client batches rejected because free disk space reached the reserve.", "")
+	metricDirThrottled = nodeMetrics.Counter("stele_log_dir_throttle_seconds_total",
+		"Throttle time imposed on producers because the log directory was nearly full.", "")
+	metricOpenFiles = nodeMetrics.Gauge("stele_log_open_files",
+		"Open segment files, limited by log.max.open.files.", "")
+	metricFilesOpened = nodeMetrics.Counter("stele_log_files_opened_total",
+		"Segment files opened; a high rate means that log.max.open.files is too low.", "")
+	metricLogBytes = nodeMetrics.Gauge("stele_log_bytes", "Bytes of all segments in a log directory.",
+		"kafka.log:type=Log,name=Size, summed up")
+	metricCleanerPasses = nodeMetrics.Counter("stele_cleaner_passes_total", "Completed log compactions.",
+		"kafka.log:type=LogCleaner,name=cleaner-recopy-percent and the like")
+	metricCleanerBytes = nodeMetrics.Counter("stele_cleaner_bytes_total",
+		"Segment bytes before and after compaction.", "")
+	metricCleanerDirty = nodeMetrics.Gauge("stele_cleaner_max_dirty_ratio",
+		"Highest dirty ratio of any compacted log at the cleaner's last check.",
+		"kafka.log:type=LogCleanerManager,name=max-dirty-percent")
+	metricUncleanable = nodeMetrics.Gauge("stele_log_uncleanable",
+		"1 for a partition whose compaction stopped at an unreadable offset; it is retried after a restart.",
+		"kafka.log:type=LogCleanerManager,name=uncleanable-partitions-count")
+	metricUncleanBytes = nodeMetrics.Gauge("stele_log_uncleanable_bytes",
+		"Bytes of partitions whose compaction has stopped.", "kafka.log:type=LogCleanerManager,name=uncleanable-bytes")
+	metricTopicsShown = nodeMetrics.Gauge("stele_topics_shown",
+		"Topics with per-topic series, at most metrics.max.topics.", "")
 
-	metricTopicRecordsIn      = nodeMetrics.Counter("stele_topic_records_in_total", "stele_records_in_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec,topic=")
-	metricTopicBytesIn        = nodeMetrics.Counter("stele_topic_bytes_in_total", "stele_bytes_in_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec,topic=")
-	metricTopicBytesOut       = nodeMetrics.Counter("stele_topic_bytes_out_total", "stele_bytes_out_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=BytesOutPerSec,topic=")
-	metricTopicProducesFailed = nodeMetrics.Counter("stele_topic_produce_failures_total", "stele_produce_failures_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=FailedProduceRequestsPerSec,topic=")
-	metricTopicFetchesFailed  = nodeMetrics.Counter("stele_topic_fetch_failures_total", "stele_fetch_failures_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec,topic=")
+	metricTopicRecordsIn = nodeMetrics.Counter("stele_topic_records_in_total",
+		"stele_records_in_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec,topic=")
+	metricTopicBytesIn = nodeMetrics.Counter("stele_topic_bytes_in_total", "stele_bytes_in_total of one topic.",
+		"kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec,topic=")
+	metricTopicBytesOut = nodeMetrics.Counter("stele_topic_bytes_out_total",
+		"stele_bytes_out_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=BytesOutPerSec,topic=")
+	metricTopicProducesFailed = nodeMetrics.Counter("stele_topic_produce_failures_total",
+		"stele_produce_failures_total of one topic.",
+		"kafka.server:type=BrokerTopicMetrics,name=FailedProduceRequestsPerSec,topic=")
+	metricTopicFetchesFailed = nodeMetrics.Counter("stele_topic_fetch_failures_total",
+		"stele_fetch_failures_total of one topic.",
+		"kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec,topic=")
 )
 
 // partitionCatalog is the catalog of /metrics/partitions.
 var partitionCatalog telemetry.Catalog
 
 var (
-	metricPartitionStart    = partitionCatalog.Gauge("stele_partition_log_start_offset", "First offset that can be read.", "kafka.log:type=Log,name=LogStartOffset")
-	metricPartitionEnd      = partitionCatalog.Gauge("stele_partition_log_end_offset", "Offset of the next record.", "kafka.log:type=Log,name=LogEndOffset")
-	metricPartitionMark     = partitionCatalog.Gauge("stele_partition_high_watermark", "Offset below which consumers may read.", "")
-	metricPartitionBytes    = partitionCatalog.Gauge("stele_partition_bytes", "Bytes of all segments.", "kafka.log:type=Log,name=Size")
-	metricPartitionSegments = partitionCatalog.Gauge("stele_partition_segments", "Segments.", "kafka.log:type=Log,name=NumLogSegments")
-	metricPartitionEpoch    = partitionCatalog.Gauge("stele_partition_leader_epoch", "Leader epoch known to this broker; -1 if none.", "")
-	metricPartitionLeader   = partitionCatalog.Gauge("stele_partition_leader", "1 if this broker is the leader.", "")
-	metricPartitionISR      = partitionCatalog.Gauge("stele_partition_in_sync_replicas", "ISR size. Reported by the leader.", "kafka.cluster:type=Partition,name=InSyncReplicasCount")
+	metricPartitionStart = partitionCatalog.Gauge("stele_partition_log_start_offset",
+		"First offset that can be read.", "kafka.log:type=Log,name=LogStartOffset")
+	metricPartitionEnd = partitionCatalog.Gauge("stele_partition_log_end_offset", "Offset of the next record.",
+		"kafka.log:type=Log,name=LogEndOffset")
+	metricPartitionMark = partitionCatalog.Gauge("stele_partition_high_watermark",
+		"Offset below which consumers may read.", "")
+	metricPartitionBytes = partitionCatalog.Gauge("stele_partition_bytes", "Bytes of all segments.",
+		"kafka.log:type=Log,name=Size")
+	metricPartitionSegments = partitionCatalog.Gauge("stele_partition_segments", "Segments.",
+		"kafka.log:type=Log,name=NumLogSegments")
+	metricPartitionEpoch = partitionCatalog.Gauge("stele_partition_leader_epoch",
+		"Leader epoch known to this broker; -1 if none.", "")
+	metricPartitionLeader = partitionCatalog.Gauge("stele_partition_leader", "1 if this broker is the leader.", "")
+	metricPartitionISR    = partitionCatalog.Gauge("stele_partition_in_sync_replicas",
+		"ISR size. Reported by the leader.", "kafka.cluster:type=Partition,name=InSyncReplicasCount")
 )
 
 // Metrics describes every Stele metric that a node exports, including the per-partition ones.
@@ -316,7 +432,8 @@ func (n *Node) collectCleaner(s telemetry.Sink) {
 	shown := 0
 	for tp, why := range st.Uncleanable {
 		if shown++; shown <= maxUncleanableShown {
-			s.Value(metricUncleanable, 1, "topic", tp.Topic, "partition", strconv.Itoa(int(tp.Partition)), "dir", why.Dir, "offset", strconv.FormatInt(why.Offset, 10))
+			s.Value(metricUncleanable, 1, "topic", tp.Topic, "partition", strconv.Itoa(int(tp.Partition)), "dir",
+				why.Dir, "offset", strconv.FormatInt(why.Offset, 10))
 		}
 	}
 }
@@ -351,7 +468,9 @@ func (n *Node) collectTransactions(s telemetry.Sink) {
 }
 
 func (n *Node) collectCoordinators(s telemetry.Sink) {
-	for topic, a := range map[string]coordinator.Activity{kafka.GroupTopic: n.groups.Activity(), kafka.TransactionTopic: n.txns.Activity()} {
+	for topic, a := range map[string]coordinator.Activity{
+		kafka.GroupTopic: n.groups.Activity(), kafka.TransactionTopic: n.txns.Activity(),
+	} {
 		s.Value(metricShardsOut, float64(a.Loading), "topic", topic, "state", "loading")
 		s.Value(metricShardsOut, float64(a.Failed), "topic", topic, "state", "failed")
 		s.Value(metricShardQueue, float64(a.Queued), "topic", topic)

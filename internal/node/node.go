@@ -145,9 +145,11 @@ func (n *Node) Kill() {
 // listen binds every listener. Requests wait until the role that handles them is ready.
 func (n *Node) listen() error {
 	opts := network.Options{
-		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.opts.Authorizer,
+		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features,
+		Authorizer: n.opts.Authorizer,
 		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.memory().requests,
-		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")),
+		MaxIdle:       n.config.Duration("connections.max.idle.ms"),
+		WriteTimeout:  writeTimeout(n.config.Duration("connections.max.idle.ms")),
 		Limits:        new(config.Layers{Static: n.config}.ConnectionLimits()),
 		MaxSockets:    maxSockets(n.config.Int("log.max.open.files"), handleLimit()),
 		ReceiveBuffer: n.config.Values().SocketBuffer("socket.receive.buffer.bytes"),
@@ -207,12 +209,15 @@ func (n *Node) listener(l config.Listener, scope wire.Scope) network.Listener {
 // openDirectories locks the data directories, then formats those that are new.
 func (n *Node) openDirectories() error {
 	dirs, err := log.OpenDirs(log.DirsOptions{
-		FS: n.fs, Paths: n.config.LogDirs(), RecoveryThreads: n.config.Int("num.recovery.threads.per.data.dir"), Logger: n.logger,
+		FS: n.fs, Paths: n.config.LogDirs(), RecoveryThreads: n.config.Int("num.recovery.threads.per.data.dir"),
+		Logger:       n.logger,
 		OnEvent:      func(e log.Event) { n.replicaEvents().LogEvent(e) },
 		OnOffline:    func(dir string, cause error) { n.directoryOffline(dir, cause) },
 		Failed:       n.plan.Failed,
 		MaxOpenFiles: maxOpenFiles(n.config.Int("log.max.open.files"), handleLimit()),
-		Limits:       diskspace.Limits{Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes")},
+		Limits: diskspace.Limits{
+			Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes"),
+		},
 	})
 	if err != nil {
 		n.plan.RemoveMissing(n.fs)
@@ -238,7 +243,8 @@ func (n *Node) openDirectories() error {
 		return err
 	}
 	if fresh {
-		n.logger.Info("formatted data directories", "cluster", n.plan.ClusterID, "node", n.id, "metadataDir", n.plan.MetadataDir)
+		n.logger.Info("formatted data directories", "cluster", n.plan.ClusterID, "node", n.id,
+			"metadataDir", n.plan.MetadataDir)
 	}
 	return nil
 }
@@ -290,9 +296,11 @@ func (n *Node) features() network.Features {
 	image := metadata.EmptyImage()
 	if newest := n.image.Load(); newest != nil {
 		image = (*newest)()
-		if n.host != nil && n.host.KRaftVersion() > image.Feature(metadata.FeatureKRaftVersion) { // set by a control record
+		if n.host != nil && n.host.KRaftVersion() > image.Feature(metadata.FeatureKRaftVersion) {
+			// set by a control record
 			finalized := kmsg.NewApiVersionsResponseFinalizedFeature()
-			finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel = metadata.FeatureKRaftVersion, n.host.KRaftVersion(), n.host.KRaftVersion()
+			finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel =
+				metadata.FeatureKRaftVersion, n.host.KRaftVersion(), n.host.KRaftVersion()
 			shown.Finalized = append(shown.Finalized, finalized)
 		}
 	}
@@ -322,7 +330,8 @@ func (n *Node) Ready(ctx context.Context) error {
 		return err
 	}
 	n.brokerAPI.Open(server.Node{
-		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas, Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
+		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas,
+		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
 		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
 	})
 	if n.config.Bool("ledger.topic.enable") {

@@ -50,19 +50,28 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 	var done atomic.Bool
 	var once, opened sync.Once
 	disk.Watch(func(o vfs.Operation) *vfs.Failure {
-		if o.Kind == vfs.OpRead && strings.Contains(o.Name, string(filepath.Separator)+"c-0") && strings.HasSuffix(o.Name, ".log") && !done.Load() {
+		if o.Kind == vfs.OpRead && strings.Contains(o.Name, string(filepath.Separator)+"c-0") &&
+			strings.HasSuffix(o.Name, ".log") && !done.Load() {
 			once.Do(func() { close(stuck) })
 			<-release
 		}
 		return nil
 	})
 	unblock := func() { opened.Do(func() { done.Store(true); close(release) }) }
-	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: []string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=127.0.0.1:0"}})
+	c, _, err := config.Parse(config.Sources{
+		DataDir: dir, Set: []string{
+			"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=127.0.0.1:0",
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var logged testutil.LockedBuffer
-	again := &Node{config: c, fs: disk, opts: Options{FS: disk}.withDefaults(), logger: slog.New(slog.NewTextHandler(&logged, nil)), id: int32(c.Int("node.id")), incarnation: kafka.NewUUID(rand.Reader), failed: make(chan error, 1)}
+	again := &Node{
+		config: c, fs: disk, opts: Options{FS: disk}.withDefaults(),
+		logger: slog.New(slog.NewTextHandler(&logged, nil)), id: int32(c.Int("node.id")),
+		incarnation: kafka.NewUUID(rand.Reader), failed: make(chan error, 1),
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := again.start(ctx); err != nil {
@@ -92,7 +101,8 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 			t.Fatalf("ready in the middle of a recovery: %s", body)
 		}
 		// Wait until all logs but the stalled one are loaded.
-		if strings.Contains(body, "recovering logs: ") && strings.Contains(body, "2 of 3 logs loaded") && !strings.Contains(body, "100%") && strings.Contains(body, "left") {
+		if strings.Contains(body, "recovering logs: ") && strings.Contains(body, "2 of 3 logs loaded") &&
+			!strings.Contains(body, "100%") && strings.Contains(body, "left") {
 			break
 		}
 		select {
@@ -108,7 +118,8 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 	if code, body := request(); code != http.StatusOK {
 		t.Errorf("when all is recovered: %d %s", code, body)
 	}
-	if !strings.Contains(logged.String(), `msg="logs loaded"`) || !strings.Contains(logged.String(), "cleanStop=false") {
+	if !strings.Contains(logged.String(), `msg="logs loaded"`) ||
+		!strings.Contains(logged.String(), "cleanStop=false") {
 		t.Errorf("the log says nothing of it:\n%s", logged.String())
 	}
 	client := testutil.Client(t, again)

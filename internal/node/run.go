@@ -62,7 +62,8 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 func (n *Node) logListeners() {
 	for _, endpoint := range n.advertised() {
 		addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "advertised", addr)
+		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)),
+			"advertised", addr)
 		conn, err := net.DialTimeout("tcp", addr, time.Second)
 		if err != nil {
 			ledger.Record(n.logger, ledger.Entry{
@@ -93,7 +94,8 @@ func (n *Node) warnOfOverriddenSettings() {
 	}
 	for name, value := range cluster.All() {
 		if given, ok := n.config.Given(name); ok && given != value {
-			n.logger.Warn("static setting is overridden by a cluster-wide value", "name", name, "fix", "stele config set --all-brokers "+name+"=VALUE")
+			n.logger.Warn("static setting is overridden by a cluster-wide value", "name", name,
+				"fix", "stele config set --all-brokers "+name+"=VALUE")
 		}
 	}
 }

@@ -16,14 +16,23 @@ func securityAuthorization() []authorizationCase {
 	alter, describe := []denial{{security.Alter, onCluster}}, []denial{{security.Describe, onCluster}}
 	rejected, noTokens := kerr.ClusterAuthorizationFailed, kerr.DelegationTokenRequestNotAllowed
 	return []authorizationCase{
-		{"DescribeAcls", func() kmsg.Request { return aclFilter(1) }, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeACLsResponse).ErrorCode }, describe, rejected},
-		{"CreateAcls", func() kmsg.Request { return aclRule("t") }, func(r kmsg.Response) int16 { return r.(*kmsg.CreateACLsResponse).Results[0].ErrorCode }, alter, rejected},
-		{"DeleteAcls", func() kmsg.Request { return aclRemoval("nothing") }, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteACLsResponse).Results[0].ErrorCode }, alter, rejected},
-		{"DescribeUserScramCredentials", func() kmsg.Request { return kmsg.NewPtrDescribeUserSCRAMCredentialsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeUserSCRAMCredentialsResponse).ErrorCode }, describe, rejected},
+		{"DescribeAcls", func() kmsg.Request { return aclFilter(1) }, func(r kmsg.Response) int16 {
+			return r.(*kmsg.DescribeACLsResponse).ErrorCode
+		}, describe, rejected},
+		{"CreateAcls", func() kmsg.Request { return aclRule("t") }, func(r kmsg.Response) int16 {
+			return r.(*kmsg.CreateACLsResponse).Results[0].ErrorCode
+		}, alter, rejected},
+		{"DeleteAcls", func() kmsg.Request { return aclRemoval("nothing") }, func(r kmsg.Response) int16 {
+			return r.(*kmsg.DeleteACLsResponse).Results[0].ErrorCode
+		}, alter, rejected},
+		{"DescribeUserScramCredentials",
+			func() kmsg.Request { return kmsg.NewPtrDescribeUserSCRAMCredentialsRequest() },
+			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeUserSCRAMCredentialsResponse).ErrorCode }, describe,
+			rejected},
 		{"AlterUserScramCredentials", func() kmsg.Request {
 			req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
-			req.Deletions = append(req.Deletions, kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "u", Mechanism: 1})
+			req.Deletions = append(req.Deletions,
+				kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "u", Mechanism: 1})
 			return req
 		}, func(r kmsg.Response) int16 {
 			return r.(*kmsg.AlterUserSCRAMCredentialsResponse).Results[0].ErrorCode
@@ -54,7 +63,8 @@ func aclRule(topics ...string) *kmsg.CreateACLsRequest {
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, topic := range topics {
 		one := kmsg.NewCreateACLsRequestCreation()
-		one.ResourceType, one.ResourceName, one.Principal, one.Host, one.Operation, one.PermissionType = 2, topic, "User:a", "*", 3, 3
+		one.ResourceType, one.ResourceName, one.Principal, one.Host, one.Operation, one.PermissionType =
+			2, topic, "User:a", "*", 3, 3
 		req.Creations = append(req.Creations, one)
 	}
 	return req
@@ -83,16 +93,19 @@ func TestM054_acls_over_the_wire(t *testing.T) {
 	}
 	for name, conn := range map[string]*wire.Conn{"b": broker, "c": controller} {
 		made := request(conn, aclRule(name, "")).(*kmsg.CreateACLsResponse)
-		if len(made.Results) != 2 || made.Results[0].ErrorCode != 0 || made.Results[1].ErrorCode != kerr.InvalidRequest.Code {
+		if len(made.Results) != 2 || made.Results[0].ErrorCode != 0 ||
+			made.Results[1].ErrorCode != kerr.InvalidRequest.Code {
 			t.Errorf("made: %+v", made.Results)
 		}
 	}
 	seen := request(controller, aclFilter(2)).(*kmsg.DescribeACLsResponse)
-	if seen.ErrorCode != 0 || len(seen.Resources) != 2 || seen.Resources[0].ResourceName != "b" || len(seen.Resources[0].ACLs) != 1 || seen.Resources[0].ACLs[0].Principal != "User:a" {
+	if seen.ErrorCode != 0 || len(seen.Resources) != 2 || seen.Resources[0].ResourceName != "b" ||
+		len(seen.Resources[0].ACLs) != 1 || seen.Resources[0].ACLs[0].Principal != "User:a" {
 		t.Errorf("seen: %+v", seen)
 	}
 	gone := request(broker, aclRemoval("c")).(*kmsg.DeleteACLsResponse)
-	if len(gone.Results) != 1 || len(gone.Results[0].MatchingACLs) != 1 || gone.Results[0].MatchingACLs[0].ResourceName != "c" {
+	if len(gone.Results) != 1 || len(gone.Results[0].MatchingACLs) != 1 ||
+		gone.Results[0].MatchingACLs[0].ResourceName != "c" {
 		t.Errorf("gone: %+v", gone)
 	}
 	if seen := request(controller, aclFilter(2)).(*kmsg.DescribeACLsResponse); len(seen.Resources) != 1 {

@@ -27,7 +27,8 @@ func TestClientsDuringStart(t *testing.T) {
 		}
 		requested <- n
 	}()
-	n, err := startFor(t.Context(), t.TempDir(), "listeners=PLAINTEXT://"+addr+",CONTROLLER://127.0.0.1:0", "http.listen=")
+	n, err := startFor(t.Context(), t.TempDir(), "listeners=PLAINTEXT://"+addr+",CONTROLLER://127.0.0.1:0",
+		"http.listen=")
 	cancel()
 	count := <-requested
 	if err != nil {

@@ -47,7 +47,8 @@ type TakeoverError struct {
 }
 
 func (e *TakeoverError) Error() string {
-	return fmt.Sprintf("data directory %s was run by Apache Kafka and cannot be taken over (nothing was changed): %s", e.Dir, strings.Join(e.Problems, "; "))
+	return fmt.Sprintf("data directory %s was run by Apache Kafka and cannot be taken over (nothing was changed): %s",
+		e.Dir, strings.Join(e.Problems, "; "))
 }
 
 // checkTakeover runs the takeover checks if Apache Kafka last used the metadata directory. It returns nil if no
@@ -63,7 +64,10 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 	if err != nil || found == nil {
 		return nil, err
 	}
-	t := &takeover{fs: n.fs, self: n.Identity(), log: found, logDirs: n.config.LogDirs(), ids: map[kafka.UUID]string{}, otherGroups: map[string]bool{}}
+	t := &takeover{
+		fs: n.fs, self: n.Identity(), log: found, logDirs: n.config.LogDirs(), ids: map[kafka.UUID]string{},
+		otherGroups: map[string]bool{},
+	}
 	for dir, id := range n.plan.IDs {
 		if slices.Contains(n.plan.Fresh(), dir) {
 			continue // holds nothing, and may be missing or read-only
@@ -93,7 +97,8 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 	if voters, err := n.staticVoters(); err != nil {
 		return nil, err
 	} else if len(voters) > 1 {
-		t.problem("controller.quorum.voters names %d voters: a single node is taken over by itself, more can join it later", len(voters))
+		t.problem("controller.quorum.voters names %d voters: a single node is taken over by itself, more can join it later",
+			len(voters))
 	}
 	if err := t.check(ctx); err != nil {
 		return nil, err
@@ -104,12 +109,12 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 	return t, nil
 }
 
-// takeoverMarkerName is the file in a Kafka broker's copy of the metadata log that holds the end offset at which the takeover
-// checks passed. A Stele broker does not update that copy, so the checks apply again only after Kafka has.
+// takeoverMarkerName is the file in a Kafka broker's copy of the metadata log that holds the end offset at which the
+// takeover checks passed. A Stele broker does not update that copy, so the checks apply again only after Kafka has.
 const takeoverMarkerName = "takeover-checked"
 
-// checkBrokerTakeover runs the takeover checks for a node with only the broker role, on the replicas in its directories.
-// It uses Kafka's local copy of the metadata log; the replica manager checks the current metadata again.
+// checkBrokerTakeover runs the takeover checks for a node with only the broker role, on the replicas in its
+// directories. It uses Kafka's local copy of the metadata log; the replica manager checks the current metadata again.
 func (n *Node) checkBrokerTakeover() error {
 	found, err := quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id)
 	if err != nil {
@@ -151,7 +156,8 @@ func (n *Node) checkBrokerTakeover() error {
 
 func (t *takeover) checkNotTiered(img *metadata.Image, topic string) {
 	if img.Tiered(topic) {
-		t.problem("topic %s keeps records in remote storage (remote.storage.enable), which this version does not read", topic)
+		t.problem("topic %s keeps records in remote storage (remote.storage.enable), which this version does not read",
+			topic)
 	}
 }
 
@@ -229,7 +235,8 @@ func (t *takeover) check(ctx context.Context) error {
 		}
 	}
 	if n := len(t.otherGroups); n > 0 {
-		t.keep("records of %d share or streams groups without members: %s", n, strings.Join(slices.Sorted(maps.Keys(t.otherGroups)), " "))
+		t.keep("records of %d share or streams groups without members: %s", n,
+			strings.Join(slices.Sorted(maps.Keys(t.otherGroups)), " "))
 	}
 	return nil
 }
@@ -246,7 +253,8 @@ func (t *takeover) checkMetadataNotLost() error {
 		}
 		for _, entry := range entries {
 			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && entry.IsDir() && tp.Topic != kafka.MetadataTopic {
-				t.problem("the metadata log is empty, but there are partitions, such as %s: restore it from a backup", filepath.Join(dir, entry.Name()))
+				t.problem("the metadata log is empty, but there are partitions, such as %s: restore it from a backup",
+					filepath.Join(dir, entry.Name()))
 				return nil
 			}
 		}
@@ -269,7 +277,8 @@ func (t *takeover) noteUnsupportedMetadata(img *metadata.Image) {
 		n    int
 		what string
 	}{
-		{img.ACLs().Len(), "ACLs, which are not enforced"}, {img.ScramCredentials().Len(), "SCRAM credentials"}, {img.DelegationTokens().Len(), "delegation tokens"},
+		{img.ACLs().Len(), "ACLs, which are not enforced"}, {img.ScramCredentials().Len(), "SCRAM credentials"},
+		{img.DelegationTokens().Len(), "delegation tokens"},
 	} {
 		if kind.n > 0 {
 			t.keep("%d %s", kind.n, kind.what)
@@ -300,7 +309,8 @@ func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error
 	if dir == "" {
 		// After a crash, Kafka may not have created the directory yet.
 		if t.clean {
-			t.problem("partition %s has no directory %s in any of log.dirs: restore it, or the partition would start empty", name, name)
+			t.problem("partition %s has no directory %s in any of log.dirs: restore it, or the partition would start empty",
+				name, name)
 		}
 		return nil
 	}
@@ -369,7 +379,8 @@ func (t *takeover) groups(name, dir string) error {
 		}
 	}
 	for _, group := range slices.Sorted(maps.Keys(members)) {
-		t.problem("%s has %d members: this version serves classic and consumer groups only; stop them under Apache Kafka first", group, members[group])
+		t.problem("%s has %d members: this version serves classic and consumer groups only; stop them under Apache Kafka first",
+			group, members[group])
 	}
 	return nil
 }
@@ -400,7 +411,8 @@ func (t *takeover) transactions(name, dir string) error {
 			continue
 		}
 		if err := v.ReadFrom(values[key]); err != nil {
-			t.problem("partition %s has a record of transactional id %q that cannot be read: %v", name, k.TransactionalID, err)
+			t.problem("partition %s has a record of transactional id %q that cannot be read: %v", name,
+				k.TransactionalID, err)
 			continue
 		}
 	}
@@ -419,17 +431,24 @@ func (n *Node) takeOver() error {
 		partitions += topic.NumPartitions()
 	}
 	n.logger.Info("taking over the data directory of an Apache Kafka node: adding a metadata snapshot and raft-state",
-		"metadataDir", n.plan.MetadataDir, "cluster", n.plan.ClusterID, "node", n.id, "metadataVersion", img.MetadataVersion().String(), "endOffset", t.log.EndOffset, "epoch", t.log.Epoch,
+		"metadataDir", n.plan.MetadataDir, "cluster", n.plan.ClusterID, "node", n.id,
+		"metadataVersion", img.MetadataVersion().String(), "endOffset", t.log.EndOffset, "epoch", t.log.Epoch,
 		"topics", img.Topics().Len(), "partitions", partitions, "cleanStop", t.clean, "returned", t.log.Returned)
 	if t.log.Torn != "" {
-		n.logger.Warn("truncating an incomplete write at the end of the metadata log", "metadataDir", n.plan.MetadataDir, "cause", t.log.Torn)
+		n.logger.Warn("truncating an incomplete write at the end of the metadata log",
+			"metadataDir", n.plan.MetadataDir, "cause", t.log.Torn)
 	}
 	started := time.Now()
-	voter := quorum.Voter{VoterID: n.id, VoterDirectoryID: t.self.DirectoryID, Endpoints: n.controllerEndpoints(), KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
-	if err := quorum.TakeOver(n.fs, t.log, t.self, voter); err != nil {
-		return fmt.Errorf("data directory %s could not be taken over and is still Apache Kafka's: %w", n.plan.MetadataDir, err)
+	voter := quorum.Voter{
+		VoterID: n.id, VoterDirectoryID: t.self.DirectoryID, Endpoints: n.controllerEndpoints(),
+		KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1},
 	}
-	n.logger.Info("taken over", "metadataDir", n.plan.MetadataDir, "backup", quorum.KeptQuorumState, "took", time.Since(started).Round(time.Millisecond).String())
+	if err := quorum.TakeOver(n.fs, t.log, t.self, voter); err != nil {
+		return fmt.Errorf("data directory %s could not be taken over and is still Apache Kafka's: %w",
+			n.plan.MetadataDir, err)
+	}
+	n.logger.Info("taken over", "metadataDir", n.plan.MetadataDir, "backup", quorum.KeptQuorumState,
+		"took", time.Since(started).Round(time.Millisecond).String())
 	for _, what := range t.kept {
 		n.logger.Warn("preserving Kafka data that this version does not support", "data", what)
 	}

@@ -49,7 +49,9 @@ func TestM048_topic_authorization(t *testing.T) {
 		return request(req).(*kmsg.DeleteTopicsResponse).Topics[0]
 	}
 
-	d.set(denial{security.Describe, onTopic}, denial{security.Describe, security.Resource{Type: security.Topic, Name: "none"}})
+	d.set(denial{security.Describe, onTopic}, denial{
+		security.Describe, security.Resource{Type: security.Topic, Name: "none"},
+	})
 	if got := remove(nil, id); got.ErrorCode != 29 || got.Topic != nil || got.TopicID != id {
 		t.Errorf("by id without DESCRIBE: %+v", got)
 	}
@@ -60,7 +62,8 @@ func TestM048_topic_authorization(t *testing.T) {
 	one := kmsg.NewMetadataRequestTopic()
 	one.TopicID = id
 	req.Topics = append(req.Topics, one)
-	if got := request(req).(*kmsg.MetadataResponse).Topics[0]; got.ErrorCode != 29 || got.Topic != nil || got.TopicID != id {
+	if got := request(req).(*kmsg.MetadataResponse).Topics[0]; got.ErrorCode != 29 || got.Topic != nil ||
+		got.TopicID != id {
 		t.Errorf("Metadata by id without DESCRIBE: %+v", got)
 	}
 	d.set(denial{security.Delete, onTopic})
@@ -71,7 +74,9 @@ func TestM048_topic_authorization(t *testing.T) {
 		t.Errorf("by name without DELETE: %+v", got)
 	}
 
-	d.set(denial{security.Create, onCluster}, denial{security.Create, security.Resource{Type: security.Topic, Name: "mine"}})
+	d.set(denial{security.Create, onCluster}, denial{
+		security.Create, security.Resource{Type: security.Topic, Name: "mine"},
+	})
 	create := kmsg.NewPtrCreateTopicsRequest()
 	for _, name := range []string{"mine", "yours"} {
 		topic := kmsg.NewCreateTopicsRequestTopic()
@@ -79,14 +84,16 @@ func TestM048_topic_authorization(t *testing.T) {
 		create.Topics = append(create.Topics, topic)
 	}
 	made := request(create).(*kmsg.CreateTopicsResponse).Topics
-	if len(made) != 2 || made[0].Topic != "yours" || made[0].ErrorCode != 0 || made[1].Topic != "mine" || made[1].ErrorCode != 29 {
+	if len(made) != 2 || made[0].Topic != "yours" || made[0].ErrorCode != 0 || made[1].Topic != "mine" ||
+		made[1].ErrorCode != 29 {
 		t.Errorf("create: %+v", made)
 	}
 
 	d.set(denial{security.DescribeConfigs, security.Resource{Type: security.Topic, Name: "hidden"}})
 	create.Topics = create.Topics[:1]
 	create.Topics[0].Topic = "hidden"
-	if got := request(create).(*kmsg.CreateTopicsResponse).Topics[0]; got.ErrorCode != 0 || got.ConfigErrorCode != 29 || got.NumPartitions != -1 || got.ReplicationFactor != -1 || got.Configs != nil {
+	if got := request(create).(*kmsg.CreateTopicsResponse).Topics[0]; got.ErrorCode != 0 || got.ConfigErrorCode != 29 ||
+		got.NumPartitions != -1 || got.ReplicationFactor != -1 || got.Configs != nil {
 		t.Errorf("create without DESCRIBE_CONFIGS: %+v", got)
 	}
 	d.set(denial{security.Alter, onTopic})

@@ -23,7 +23,9 @@ func TestT015_T038_transaction_authorization(t *testing.T) {
 	}
 	prepareTopicAndGroup(t, request)
 	describe := func() kmsg.DescribeTransactionsResponseTransactionState {
-		return request(&kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{"x"}}).(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+		return request(&kmsg.DescribeTransactionsRequest{
+			TransactionalIDs: []string{"x"},
+		}).(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
 	}
 	x := describe()
 	for _, c := range []struct {
@@ -31,10 +33,14 @@ func TestT015_T038_transaction_authorization(t *testing.T) {
 		code   int16
 		state  string
 		topics int
-	}{{denial{security.ClusterAction, onCluster}, 31, "Empty", 0}, {somethingElse, 0, "Ongoing", 1}, {denial{security.Describe, onTopic}, 0, "Ongoing", 0}} {
+	}{
+		{denial{security.ClusterAction, onCluster}, 31, "Empty", 0}, {somethingElse, 0, "Ongoing", 1},
+		{denial{security.Describe, onTopic}, 0, "Ongoing", 0},
+	} {
 		d.set(c.denied)
 		added := request(&kmsg.AddPartitionsToTxnRequest{Transactions: []kmsg.AddPartitionsToTxnRequestTransaction{{
-			TransactionalID: "x", ProducerID: x.ProducerID, ProducerEpoch: x.ProducerEpoch, Topics: []kmsg.AddPartitionsToTxnRequestTransactionTopic{{Topic: "t", Partitions: []int32{0}}},
+			TransactionalID: "x", ProducerID: x.ProducerID, ProducerEpoch: x.ProducerEpoch,
+			Topics: []kmsg.AddPartitionsToTxnRequestTransactionTopic{{Topic: "t", Partitions: []int32{0}}},
 		}}}).(*kmsg.AddPartitionsToTxnResponse)
 		if got := describe(); added.ErrorCode != c.code || got.State != c.state || len(got.Topics) != c.topics {
 			t.Errorf("%+v: error %d, then %+v", c, added.ErrorCode, got)

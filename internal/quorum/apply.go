@@ -268,7 +268,8 @@ func (m *machine) verify() error {
 		return nil
 	}
 	if end, ok := m.node.store.runs.offset(m.lastIndex + 1); !ok || end != m.replayed {
-		return fmt.Errorf("controller replayed up to offset %d with index %d, in the log that ends at %d", m.replayed, m.lastIndex, end)
+		return fmt.Errorf("controller replayed up to offset %d with index %d, in the log that ends at %d", m.replayed,
+			m.lastIndex, end)
 	}
 	return m.catchUp()
 }
@@ -289,7 +290,7 @@ func (m *machine) handle(requests []*Request, now time.Time) error {
 
 // handleTogether is a planted bug: requests that come together do not see each other.
 func (m *machine) handleTogether(requests []*Request, now time.Time) error {
-	results, errs := make([]controller.Result, len(requests)), make([]error, len(asked))
+	results, errs := make([]controller.Result, len(requests)), make([]error, len(requests))
 	for i, r := range requests {
 		results[i], errs[i] = m.compute(r, now)
 	}
@@ -425,7 +426,8 @@ func (m *machine) build(result controller.Result, now time.Time) ([]built, error
 		}
 		full := b.Count() == controller.MaxRecordsPerRequest || b.SizeWith(nil, value, nil) > maxBatchBytes
 		if full && result.Atomic && b.SizeWith(nil, value, nil) > maxBatchBytes {
-			return nil, fmt.Errorf("%d records that must be one batch are larger than %d bytes", len(result.Records), maxBatchBytes)
+			return nil, fmt.Errorf("%d records that must be one batch are larger than %d bytes", len(result.Records),
+				maxBatchBytes)
 		}
 		if full && !result.Atomic && b.Count() > 0 {
 			out = append(out, built{b.Bytes(), result.Records[first:i]})

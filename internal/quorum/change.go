@@ -70,14 +70,17 @@ func (c *Core) AddVoter(v Voter, done func(error)) {
 			return nil, nil, fmt.Errorf("%w: %d", ErrDuplicateVoter, v.VoterID)
 		}
 		id := raftIDOf(v)
-		return append(slices.Clone(now), v), []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: &id}}, nil
+		return append(slices.Clone(now), v), []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: &id}},
+			nil
 	})
 }
 
 // RemoveVoter is the asynchronous form of Host.RemoveVoter. It calls done with the result.
 func (c *Core) RemoveVoter(nodeID int32, directoryID kafka.UUID, done func(error)) {
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
-		i := slices.IndexFunc(now, func(o Voter) bool { return o.VoterID == nodeID && o.VoterDirectoryID == directoryID })
+		i := slices.IndexFunc(now, func(o Voter) bool {
+			return o.VoterID == nodeID && o.VoterDirectoryID == directoryID
+		})
 		switch {
 		case i < 0:
 			return nil, nil, fmt.Errorf("%w: node %d, directory %s", ErrVoterNotFound, nodeID, directoryID)
@@ -85,7 +88,9 @@ func (c *Core) RemoveVoter(nodeID int32, directoryID kafka.UUID, done func(error
 			return nil, nil, ErrLastVoter
 		}
 		id := raftIDOf(now[i])
-		return slices.Delete(slices.Clone(now), i, i+1), []*pb.ConfChangeSingle{{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: &id}}, nil
+		return slices.Delete(slices.Clone(now), i, i+1), []*pb.ConfChangeSingle{
+			{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: &id},
+		}, nil
 	})
 }
 
@@ -122,7 +127,8 @@ func (c *Core) changed(e *pb.Entry) bool {
 	if !ok {
 		return true
 	}
-	c.log.Info("voters of the metadata log changed", "voters", members(voters), "index", e.GetIndex(), "epoch", e.GetTerm())
+	c.log.Info("voters of the metadata log changed", "voters", members(voters), "index", e.GetIndex(),
+		"epoch", e.GetTerm())
 	c.board.update(func(s *Status) { s.Voters = c.endpoints(c.node.voters) })
 	if c.change != nil && string(c.change.context) == string(encodeVoters(voters)) {
 		done := c.change.done

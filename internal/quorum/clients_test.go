@@ -35,8 +35,10 @@ func TestM033_non_leader_returns_leader_hint(t *testing.T) {
 				}
 				resp := h.Fetch(t.Context(), fetchRequest(18, c.epoch, 0, 0), "CONTROLLER")
 				p := resp.Topics[0].Partitions[0]
-				if p.ErrorCode != c.code || p.CurrentLeader.LeaderID != leader || p.CurrentLeader.LeaderEpoch != epoch || len(resp.Brokers) != 1 || resp.Brokers[0].NodeID != leader {
-					t.Errorf("controller %d, leader is %d, %s: error %d, leader %+v at %+v", id, leader, c.what, p.ErrorCode, p.CurrentLeader, resp.Brokers)
+				if p.ErrorCode != c.code || p.CurrentLeader.LeaderID != leader ||
+					p.CurrentLeader.LeaderEpoch != epoch || len(resp.Brokers) != 1 || resp.Brokers[0].NodeID != leader {
+					t.Errorf("controller %d, leader is %d, %s: error %d, leader %+v at %+v", id, leader, c.what,
+						p.ErrorCode, p.CurrentLeader, resp.Brokers)
 				}
 			}
 			other := fetchRequest(18, epoch, 0, 0)
@@ -72,9 +74,16 @@ func TestM055_controller_killed_amid_creations(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
 		_, active := tc.leader()
-		_, err := active.Do(t.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-			return controller.Result{Records: []metadata.Record{&metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: next, LogDirs: []kafka.UUID{{9}}}}}, nil
-		})
+		_, err := active.Do(t.Context(),
+			func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+				return controller.Result{
+					Records: []metadata.Record{
+						&metadata.RegisterBrokerRecord{
+							BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: next, LogDirs: []kafka.UUID{{9}},
+						},
+					},
+				}, nil
+			})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -170,18 +179,26 @@ func TestM053_producer_ids_over_failovers(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
 		_, active := tc.leader()
-		epoch, err := active.Do(t.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-			return controller.Result{Records: []metadata.Record{&metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: next, LogDirs: []kafka.UUID{{9}}}}, Reply: next}, nil
-		})
+		epoch, err := active.Do(t.Context(),
+			func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+				return controller.Result{
+					Records: []metadata.Record{
+						&metadata.RegisterBrokerRecord{
+							BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: next, LogDirs: []kafka.UUID{{9}},
+						},
+					}, Reply: next,
+				}, nil
+			})
 		if err != nil {
 			t.Fatal(err)
 		}
 		allocate := func(h *Host) (controller.AllocateProducerIDsReply, error) {
-			reply, err := h.Do(t.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-				req := kmsg.NewPtrAllocateProducerIDsRequest()
-				req.BrokerID, req.BrokerEpoch = 9, epoch.(int64)
-				return c.AllocateProducerIDs(controller.At{Now: now, Next: next}, req), nil
-			})
+			reply, err := h.Do(t.Context(),
+				func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+					req := kmsg.NewPtrAllocateProducerIDsRequest()
+					req.BrokerID, req.BrokerEpoch = 9, epoch.(int64)
+					return c.AllocateProducerIDs(controller.At{Now: now, Next: next}, req), nil
+				})
 			if err != nil {
 				return controller.AllocateProducerIDsReply{}, err
 			}
@@ -227,7 +244,8 @@ func TestM053_producer_ids_over_failovers(t *testing.T) {
 		highest := int64(-1)
 		for block := range blocks {
 			n++
-			if block.Length != controller.ProducerIDBlock || block.Start%controller.ProducerIDBlock != 0 || seen[block.Start] {
+			if block.Length != controller.ProducerIDBlock || block.Start%controller.ProducerIDBlock != 0 ||
+				seen[block.Start] {
 				t.Errorf("block %+v, given before: %v", block, seen[block.Start])
 			}
 			seen[block.Start] = true

@@ -52,7 +52,9 @@ func (t *memTransport) Send(to Voter, messages []*pb.Message) {
 	if target == nil || t.network.cut[to.VoterID] || t.network.cut[t.self.NodeID] {
 		return
 	}
-	if t.network.loseSnapshots > 0 && slices.ContainsFunc(messages, func(m *pb.Message) bool { return m.GetType() == pb.MsgSnap }) {
+	if t.network.loseSnapshots > 0 && slices.ContainsFunc(messages, func(m *pb.Message) bool {
+		return m.GetType() == pb.MsgSnap
+	}) {
 		t.network.loseSnapshots--
 		sender := t.network.hosts[t.self.NodeID]
 		t.network.wg.Go(func() { _ = sender.SnapshotLost(to) })
@@ -99,13 +101,19 @@ type testCluster struct {
 }
 
 func newTestCluster(t *testing.T, c Config) *testCluster {
-	tc := &testCluster{t: t, network: &memNetwork{hosts: map[int32]*Host{}, cut: map[int32]bool{}, taken: map[int32]bool{}}, disks: map[int32]*vfs.Mem{}, config: c}
+	tc := &testCluster{
+		t: t, network: &memNetwork{hosts: map[int32]*Host{}, cut: map[int32]bool{}, taken: map[int32]bool{}},
+		disks: map[int32]*vfs.Mem{}, config: c,
+	}
 	for id := int32(1); id <= 3; id++ {
 		disk := vfs.NewMem()
 		if err := disk.MkdirAll(metaDir, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		err := Format(FormatOptions{FS: disk, Dir: metaDir, Identity: identityOf(testVoter(id)), Voters: testVoters(1, 2, 3), Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest)})
+		err := Format(FormatOptions{
+			FS: disk, Dir: metaDir, Identity: identityOf(testVoter(id)), Voters: testVoters(1, 2, 3),
+			Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -236,7 +244,8 @@ func TestVotersTimesAreDescribed(t *testing.T) {
 		now := time.Now().UnixMilli()
 		for voter, v := range describe() {
 			if now-v.LastFetchTimestamp > 1000 || now-v.LastCaughtUpTimestamp > 1000 {
-				t.Errorf("voter %d was heard at %d and caught up at %d, and it is %d", voter, v.LastFetchTimestamp, v.LastCaughtUpTimestamp, now)
+				t.Errorf("voter %d was heard at %d and caught up at %d, and it is %d", voter, v.LastFetchTimestamp,
+					v.LastCaughtUpTimestamp, now)
 			}
 		}
 		tc.network.setCut(away, true)
@@ -247,10 +256,13 @@ func TestVotersTimesAreDescribed(t *testing.T) {
 		now = time.Now().UnixMilli()
 		for voter, v := range describe() {
 			switch {
-			case voter == away && (v.LastFetchTimestamp > cut || v.LastFetchTimestamp < cut-1000 || v.LastCaughtUpTimestamp > cut || v.LastCaughtUpTimestamp < cut-1000):
-				t.Errorf("voter %d, cut off at %d, was heard at %d and caught up at %d", voter, cut, v.LastFetchTimestamp, v.LastCaughtUpTimestamp)
+			case voter == away && (v.LastFetchTimestamp > cut || v.LastFetchTimestamp < cut-1000 ||
+				v.LastCaughtUpTimestamp > cut || v.LastCaughtUpTimestamp < cut-1000):
+				t.Errorf("voter %d, cut off at %d, was heard at %d and caught up at %d", voter, cut,
+					v.LastFetchTimestamp, v.LastCaughtUpTimestamp)
 			case voter != away && (now-v.LastFetchTimestamp > 1000 || now-v.LastCaughtUpTimestamp > 1000):
-				t.Errorf("voter %d was heard at %d and caught up at %d, and it is %d", voter, v.LastFetchTimestamp, v.LastCaughtUpTimestamp, now)
+				t.Errorf("voter %d was heard at %d and caught up at %d, and it is %d", voter, v.LastFetchTimestamp,
+					v.LastCaughtUpTimestamp, now)
 			}
 		}
 		tc.network.setCut(away, false)
@@ -261,7 +273,9 @@ func TestVotersTimesAreDescribed(t *testing.T) {
 // needed, to the same image.
 func TestHostsSurviveTheirLeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc := newTestCluster(t, Config{SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000}})
+		tc := newTestCluster(t, Config{
+			SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000},
+		})
 		defer tc.close()
 		installed := false
 		for round := range 6 {
@@ -299,7 +313,9 @@ func TestHostsSurviveTheirLeaders(t *testing.T) {
 // A voter that needs a snapshot gets one though the first two were lost on the way, as the transport reported.
 func TestLostSnapshotIsSentAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc := newTestCluster(t, Config{SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000}})
+		tc := newTestCluster(t, Config{
+			SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000},
+		})
 		defer tc.close()
 		leader, _ := tc.leader()
 		lagging := leader%3 + 1
@@ -329,7 +345,9 @@ func TestLostSnapshotIsSentAgain(t *testing.T) {
 // Replication resumes if a voter's snapshot acknowledgement is lost, because the transport reports the delivery.
 func TestReplicationResumesAfterLostSnapshotAck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc := newTestCluster(t, Config{SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000}})
+		tc := newTestCluster(t, Config{
+			SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000},
+		})
 		defer tc.close()
 		leader, h := tc.leader()
 		lagging := leader%3 + 1
@@ -383,8 +401,10 @@ func TestHostRevertsWhenDeposed(t *testing.T) {
 		if end := old.core.node.store.endOffset(); !status.Leading || end <= status.HighWatermark {
 			t.Fatalf("leading %v, log ends at %d, committed are %d", status.Leading, end, status.HighWatermark)
 		}
-		if p := fetchOne(t, old, fetchRequest(17, status.LeaderEpoch, status.HighWatermark, status.LeaderEpoch)); p.ErrorCode != 0 || len(p.RecordBatches) != 0 {
-			t.Errorf("an observer is shown %d bytes that are not committed (error %d)", len(p.RecordBatches), p.ErrorCode)
+		if p := fetchOne(t, old, fetchRequest(17, status.LeaderEpoch, status.HighWatermark,
+			status.LeaderEpoch)); p.ErrorCode != 0 || len(p.RecordBatches) != 0 {
+			t.Errorf("an observer is shown %d bytes that are not committed (error %d)", len(p.RecordBatches),
+				p.ErrorCode)
 		}
 		err := <-done
 		if !errors.Is(err, ErrNotController) {
@@ -473,7 +493,8 @@ func TestHostDeposedByCommittedEntries(t *testing.T) {
 	var entries []*pb.Entry
 	for index := first.Index + 1; index <= h.core.node.store.runs.lastIndex(); index++ {
 		value, err := metadata.AppendRecord(nil, &metadata.ConfigRecord{
-			ResourceType: metadata.ResourceTopic, ResourceName: "a", Name: "retention.ms", Value: new(fmt.Sprint(index)),
+			ResourceType: metadata.ResourceTopic, ResourceName: "a", Name: "retention.ms",
+			Value: new(fmt.Sprint(index)),
 		}, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -482,10 +503,15 @@ func TestHostDeposedByCommittedEntries(t *testing.T) {
 		if err := b.Append(5, nil, value, nil); err != nil {
 			t.Fatal(err)
 		}
-		entries = append(entries, &pb.Entry{Type: pb.EntryNormal.Enum(), Index: new(index), Term: new(uint64(2)), Data: b.Bytes()})
+		entries = append(entries, &pb.Entry{
+			Type: pb.EntryNormal.Enum(), Index: new(index), Term: new(uint64(2)), Data: b.Bytes(),
+		})
 	}
 	last := entries[len(entries)-1].GetIndex()
-	step(&pb.Message{Type: pb.MsgApp.Enum(), Term: new(uint64(2)), LogTerm: new(first.Term), Index: new(first.Index), Entries: entries, Commit: new(last)})
+	step(&pb.Message{
+		Type: pb.MsgApp.Enum(), Term: new(uint64(2)), LogTerm: new(first.Term), Index: new(first.Index),
+		Entries: entries, Commit: new(last),
+	})
 	for _, r := range []*request{r, reader} {
 		select {
 		case <-r.done:
@@ -499,7 +525,8 @@ func TestHostDeposedByCommittedEntries(t *testing.T) {
 	if got := configOf(h.Committed(), "a"); got != fmt.Sprint(last) {
 		t.Errorf("committed image has %q, the new leader wrote %d", got, last)
 	}
-	if img := h.core.machine.controller.Image(); img.Offset() != h.core.node.applied.EndOffset-1 || img.MetadataVersion() != 0 {
+	if img := h.core.machine.controller.Image(); img.Offset() != h.core.node.applied.EndOffset-1 ||
+		img.MetadataVersion() != 0 {
 		t.Errorf("image at offset %d of level %d holds what was replaced", img.Offset(), img.MetadataVersion())
 	}
 }
@@ -528,7 +555,9 @@ func TestReadWaitsForLeadershipConfirmation(t *testing.T) {
 	step(&pb.Message{Type: pb.MsgPreVoteResp.Enum(), Term: new(uint64(1))})
 	step(&pb.Message{Type: pb.MsgVoteResp.Enum(), Term: new(uint64(1))})
 	for range 2 {
-		step(&pb.Message{Type: pb.MsgAppResp.Enum(), Term: new(uint64(1)), Index: new(h.core.node.store.runs.lastIndex())})
+		step(&pb.Message{
+			Type: pb.MsgAppResp.Enum(), Term: new(uint64(1)), Index: new(h.core.node.store.runs.lastIndex()),
+		})
 	}
 	if !h.Status().Active {
 		t.Fatal("not active")
@@ -554,7 +583,8 @@ func TestReadWaitsForLeadershipConfirmation(t *testing.T) {
 	if answered(first) || answered(second) {
 		t.Fatal("answered before anybody else was asked")
 	}
-	step(&pb.Message{Type: pb.MsgHeartbeatResp.Enum(), Term: new(uint64(1)), Context: []byte{0: 1, 7: 0}}) // the first ReadIndex context
+	// the first ReadIndex context
+	step(&pb.Message{Type: pb.MsgHeartbeatResp.Enum(), Term: new(uint64(1)), Context: []byte{0: 1, 7: 0}})
 	if !answered(first) || first.reply != "known" || first.err != nil {
 		t.Errorf("a majority follows, and the response is %v, %v", first.reply, first.err)
 	}
@@ -577,7 +607,8 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 		change := func(kind pb.ConfChangeType) {
 			err := h.post(func() error {
 				return h.core.node.raft.ProposeConfChange(&pb.ConfChangeV2{
-					Changes: []*pb.ConfChangeSingle{{Type: kind.Enum(), NodeId: &learner}}, Context: encodeVoters(testVoters(1)),
+					Changes: []*pb.ConfChangeSingle{{Type: kind.Enum(), NodeId: &learner}},
+					Context: encodeVoters(testVoters(1)),
 				})
 			})
 			if err != nil {
@@ -598,7 +629,8 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 		// The commit must be persisted: in a larger quorum, the voter could not recommit the change alone.
 		store := h.core.node.store
 		if kept, err := readState(killed, store.dir, h.core.o.Identity); err != nil || kept.commit < store.changed {
-			t.Errorf("after a loss of power index %d is known as committed, the voters changed at %d: %v", kept.commit, store.changed, err)
+			t.Errorf("after a loss of power index %d is known as committed, the voters changed at %d: %v", kept.commit,
+				store.changed, err)
 		}
 		for _, disk := range []*vfs.Mem{fs, killed} {
 			begin := time.Now()
@@ -628,8 +660,12 @@ func TestVoterAdmitsNewlyAddedLeader(t *testing.T) {
 			kind    pb.MessageType
 			to      uint64
 			heard   bool
-		}{{ours, pb.MsgApp, self, true}, {ours, pb.MsgPreVote, self, true}, {ours, pb.MsgVoteResp, self, false}, {ours, pb.MsgApp, self + 1, false}, {"other", pb.MsgApp, self, false}} {
-			if err := h.Admit(Identity{ClusterID: c.cluster, NodeID: 9}, &pb.Message{Type: c.kind.Enum(), To: &c.to}); (err == nil) != c.heard {
+		}{
+			{ours, pb.MsgApp, self, true}, {ours, pb.MsgPreVote, self, true}, {ours, pb.MsgVoteResp, self, false},
+			{ours, pb.MsgApp, self + 1, false}, {"other", pb.MsgApp, self, false},
+		} {
+			if err := h.Admit(Identity{ClusterID: c.cluster, NodeID: 9},
+				&pb.Message{Type: c.kind.Enum(), To: &c.to}); (err == nil) != c.heard {
 				t.Errorf("%+v: %v", c, err)
 			}
 		}

@@ -32,7 +32,8 @@ func controlBatch(offset int64, epoch int32, timestamp int64, rec metadata.Contr
 // onlyControl reads a control batch that must hold exactly one record and take one offset.
 func onlyControl(b record.Batch) (metadata.ControlRecord, error) {
 	if b.Count() != 1 || b.LastOffsetDelta() != 0 {
-		return nil, fmt.Errorf("control batch of %d records and %d offsets, raft writes one", b.Count(), b.LastOffsetDelta()+1)
+		return nil, fmt.Errorf("control batch of %d records and %d offsets, raft writes one", b.Count(),
+			b.LastOffsetDelta()+1)
 	}
 	it := record.NewRecordIterator(b, record.Limits{MaxDecompressed: maxControlBytes})
 	defer it.Close()

@@ -77,7 +77,9 @@ func OpenCore(o Options) (*Core, error) {
 	lc.SegmentBytes, lc.SegmentMs = o.Config.SegmentBytes, o.Config.SegmentMs
 	lc.Cleanup, lc.MaxMessageBytes = log.CleanupNone, math.MaxInt32
 	dir := partitionDir(o.Dir)
-	store, err := openStorage(storageOptions{fs: o.FS, dir: dir, self: o.Identity, logConfig: lc, now: o.Now, logger: o.Logger})
+	store, err := openStorage(storageOptions{
+		fs: o.FS, dir: dir, self: o.Identity, logConfig: lc, now: o.Now, logger: o.Logger,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -89,14 +91,20 @@ func OpenCore(o Options) (*Core, error) {
 }
 
 func newCore(o Options, store *storage, dir string) (*Core, error) {
-	n, err := newNode(store, nodeConfig{electionTicks: ticksPerElection, heartbeatTicks: 1, maxMessage: 1 << 20, logger: o.Logger})
+	n, err := newNode(store, nodeConfig{
+		electionTicks: ticksPerElection, heartbeatTicks: 1, maxMessage: 1 << 20, logger: o.Logger,
+	})
 	if err != nil {
 		return nil, err
 	}
-	c := &Core{o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{}, voterTimes: map[uint64]voterTimes{}}
+	c := &Core{
+		o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{},
+		voterTimes: map[uint64]voterTimes{},
+	}
 	c.successors = map[uint64]successor{}
 	store.waitForDiskSpace, store.onDiskSpace = c.waitForDiskSpace, func() { c.full.Store(false) }
-	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background, o.Logger); err != nil {
+	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background,
+		o.Logger); err != nil {
 		return nil, err
 	}
 	for _, rec := range c.snapshotter.head {
@@ -113,7 +121,10 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	if err := c.machine.load(o.FS, dir, store.state.snapshot); err != nil {
 		return nil, err
 	}
-	c.board = newStatusBoard(Status{LeaderID: -1, LeaderEpoch: int32(n.term), HighWatermark: -1, Voters: c.endpoints(n.voters), snapshots: c.snapshotter.list})
+	c.board = newStatusBoard(Status{
+		LeaderID: -1, LeaderEpoch: int32(n.term), HighWatermark: -1, Voters: c.endpoints(n.voters),
+		snapshots: c.snapshotter.list,
+	})
 	c.observers = &observers{
 		clusterID: o.Identity.ClusterID, nodeID: o.Identity.NodeID, fs: o.FS, dir: dir, log: store.log, board: c.board,
 		now: o.Now, code: o.ErrorCode, seen: map[observerKey]observer{},
@@ -296,7 +307,10 @@ func (c *Core) propose(now time.Time, requests []*Request) error {
 // settle drains raft and updates the controller and the published status.
 func (c *Core) settle() error {
 	for {
-		err := c.node.drain(readyHandlers{send: c.send, restored: c.restored, stateChanged: c.machine.resignIfDeposed, applied: c.applied, confirmed: c.machine.confirmed})
+		err := c.node.drain(readyHandlers{
+			send: c.send, restored: c.restored, stateChanged: c.machine.resignIfDeposed, applied: c.applied,
+			confirmed: c.machine.confirmed,
+		})
 		if err != nil {
 			return err
 		}
@@ -327,8 +341,10 @@ func (c *Core) noteLeaderChange() (changed bool) {
 	clear(c.voterTimes)
 	clear(c.successors)
 	c.abandonChange()
-	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0, "fromLeader", s.LeaderID,
-		"toLeader", leaderID, "fromEpoch", s.LeaderEpoch, "toEpoch", c.node.term, "endOffset", c.node.store.runs.nextOffs, "cause", c.node.role.String())
+	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0,
+		"fromLeader", s.LeaderID,
+		"toLeader", leaderID, "fromEpoch", s.LeaderEpoch, "toEpoch", c.node.term,
+		"endOffset", c.node.store.runs.nextOffs, "cause", c.node.role.String())
 	return true
 }
 
@@ -376,7 +392,8 @@ func (c *Core) writeMirror() error {
 			q.VotedID = v.VoterID
 		}
 	}
-	if q.LeaderID == c.mirror.LeaderID && q.LeaderEpoch == c.mirror.LeaderEpoch && q.VotedID == c.mirror.VotedID && len(q.CurrentVoters) == len(c.mirror.CurrentVoters) {
+	if q.LeaderID == c.mirror.LeaderID && q.LeaderEpoch == c.mirror.LeaderEpoch && q.VotedID == c.mirror.VotedID &&
+		len(q.CurrentVoters) == len(c.mirror.CurrentVoters) {
 		return nil
 	}
 	if err := writeQuorumState(c.o.FS, c.node.store.dir, q); err != nil && !log.IsFull(err) {

@@ -15,7 +15,9 @@ import (
 
 // DescribeQuorum returns the leader and the progress of voters and observers (KIP-595, KIP-836). It waits for the event
 // loop and is safe for concurrent use.
-func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumRequest) (*kmsg.DescribeQuorumResponse, error) {
+func (h *Host) DescribeQuorum(
+	ctx context.Context, req *kmsg.DescribeQuorumRequest,
+) (*kmsg.DescribeQuorumResponse, error) {
 	resp := req.ResponseKind().(*kmsg.DescribeQuorumResponse)
 	progress, err := h.votersProgress(ctx)
 	if err != nil {
@@ -23,7 +25,8 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 	}
 	status := h.core.Status()
 	// Unless the request names only the metadata partition, every partition in it fails.
-	about := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic && len(req.Topics[0].Partitions) == 1 && req.Topics[0].Partitions[0].Partition == 0
+	about := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic && len(req.Topics[0].Partitions) == 1 &&
+		req.Topics[0].Partitions[0].Partition == 0
 	for _, t := range req.Topics {
 		topic := kmsg.NewDescribeQuorumResponseTopic()
 		topic.Topic = t.Topic
@@ -38,11 +41,14 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 				part.ErrorCode = h.core.o.ErrorCode(ErrNotLeaderOrFollower)
 				part.ErrorMessage = message(req.Version, ErrNotLeaderOrFollower)
 			default:
-				part.LeaderID, part.LeaderEpoch, part.HighWatermark = status.LeaderID, status.LeaderEpoch, status.HighWatermark
+				part.LeaderID, part.LeaderEpoch, part.HighWatermark =
+					status.LeaderID, status.LeaderEpoch, status.HighWatermark
 				part.CurrentVoters = describeVoters(status, progress)
-				part.Observers = slices.DeleteFunc(h.core.observers.list(), func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
-					return status.votes(Voter{VoterID: o.ReplicaID, VoterDirectoryID: o.ReplicaDirectoryID}) // it has become a voter since
-				})
+				part.Observers = slices.DeleteFunc(h.core.observers.list(),
+					func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
+						// it has become a voter since
+						return status.votes(Voter{VoterID: o.ReplicaID, VoterDirectoryID: o.ReplicaDirectoryID})
+					})
 				part.ErrorMessage = message(req.Version, nil)
 			}
 			topic.Partitions = append(topic.Partitions, part)
@@ -118,7 +124,9 @@ func (h *Host) votersProgress(ctx context.Context) (map[uint64]voterProgress, er
 			progress[id] = pos
 		})
 		now := h.core.o.Now()
-		progress[h.core.node.id] = voterProgress{end: h.core.node.store.runs.nextOffs, times: voterTimes{lastResponse: now, caughtUp: now}}
+		progress[h.core.node.id] = voterProgress{
+			end: h.core.node.store.runs.nextOffs, times: voterTimes{lastResponse: now, caughtUp: now},
+		}
 		found <- progress
 		return nil
 	})
@@ -136,7 +144,9 @@ func (h *Host) votersProgress(ctx context.Context) (map[uint64]voterProgress, er
 }
 
 // describeVoters lists the voters. Timestamps are -1 until a voter responds to this leader.
-func describeVoters(s *Status, progress map[uint64]voterProgress) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
+func describeVoters(
+	s *Status, progress map[uint64]voterProgress,
+) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
 	var out []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	for _, v := range s.Voters {
 		r := kmsg.NewDescribeQuorumResponseTopicPartitionReplicaState()

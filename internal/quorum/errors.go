@@ -56,7 +56,8 @@ type DiskFullError struct {
 }
 
 func (e *DiskFullError) Error() string {
-	return fmt.Sprintf("the disk of the metadata log in %s is full; metadata changes resume when space is freed: %v", e.Dir, e.Err)
+	return fmt.Sprintf("the disk of the metadata log in %s is full; metadata changes resume when space is freed: %v",
+		e.Dir, e.Err)
 }
 
 func (e *DiskFullError) Unwrap() error { return e.Err }

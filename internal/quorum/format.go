@@ -103,7 +103,9 @@ func bootstrapLevel(records []metadata.Record) (metadata.Level, error) {
 // readBootstrap returns the bootstrap metadata.version from the 0-0 checkpoint, falling back to bootstrap.checkpoint
 // and then to the latest level.
 func readBootstrap(fsys vfs.FS, dir string) (metadata.Level, error) {
-	for _, name := range []string{filepath.Join(partitionDir(dir), SnapshotID{}.file()), filepath.Join(dir, bootstrapName)} {
+	for _, name := range []string{
+		filepath.Join(partitionDir(dir), SnapshotID{}.file()), filepath.Join(dir, bootstrapName),
+	} {
 		var records []metadata.Record
 		err := readSnapshot(fsys, name, func(value []byte) error {
 			rec, _, err := metadata.DecodeRecord(value)

@@ -161,7 +161,10 @@ func (f *Formation) Observe(from Identity, st Statement) {
 	}
 	f.voters[from.NodeID] = next
 	// An empty or undecodable voter set is no evidence against this directory.
-	if formed && len(next.stated) > 0 && !slices.ContainsFunc(next.stated, func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID }) {
+	if formed && len(next.stated) > 0 &&
+		!slices.ContainsFunc(next.stated, func(v Voter) bool {
+			return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID
+		}) {
 		f.rejected = &EmptiedDiskError{Self: me, Voter: from.NodeID}
 	}
 }
@@ -224,7 +227,8 @@ func (f *Formation) waitsFor() string {
 		case set != nil && len(h.stated) == 0:
 			parts = append(parts, fmt.Sprintf("voter %d has not reached all voters yet", id))
 		case set != nil && members(h.stated) != members(set):
-			parts = append(parts, fmt.Sprintf("voter %d would form the quorum of %s, this one of %s", id, members(h.stated), members(set)))
+			parts = append(parts, fmt.Sprintf("voter %d would form the quorum of %s, this one of %s", id,
+				members(h.stated), members(set)))
 		}
 	}
 	return strings.Join(parts, "; ")
@@ -237,7 +241,8 @@ type EmptiedDiskError struct {
 }
 
 func (e *EmptiedDiskError) Error() string {
-	return fmt.Sprintf("voter %d reports that the quorum was formed without node %d's directory %s: a metadata directory that was emptied must not vote again", e.Voter, e.Self.VoterID, e.Self.VoterDirectoryID)
+	return fmt.Sprintf("voter %d reports that the quorum was formed without node %d's directory %s: a metadata directory that was emptied must not vote again",
+		e.Voter, e.Self.VoterID, e.Self.VoterDirectoryID)
 }
 
 // Form blocks until the given nodes agree on the voter set, and returns it for Format. waiting is called when the
@@ -343,7 +348,8 @@ func (m *PeerTransport) pollOne(ctx context.Context, f *Formation, id int32, con
 	resp := response.(*wire.QuorumPeerResponse)
 	from := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID || from.NodeID != id {
-		m.o.Logger.Warn("voter identity mismatch", "voter", id, "address", m.o.Addresses[id], "there", from.String(), "cluster", m.o.Identity.ClusterID)
+		m.o.Logger.Warn("voter identity mismatch", "voter", id, "address", m.o.Addresses[id], "there", from.String(),
+			"cluster", m.o.Identity.ClusterID)
 		return fmt.Errorf("unexpected peer: %s", from)
 	}
 	m.mu.Lock()

@@ -102,7 +102,8 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 		}
 	}
 	if f[2].agreed() != nil || f[3].agreed() != nil {
-		t.Errorf("voter 2 agrees on %q, voter 3 on %q, voter 1 has %q", members(f[2].agreed()), members(f[3].agreed()), members(f[1].result))
+		t.Errorf("voter 2 agrees on %q, voter 3 on %q, voter 1 has %q", members(f[2].agreed()), members(f[3].agreed()),
+			members(f[1].result))
 	}
 	// A delayed statement from the old directory is ignored.
 	deliver(f[2], late)
@@ -150,7 +151,10 @@ func TestFormingMark(t *testing.T) {
 	}
 	state(true)
 	self := testVoter(1)
-	err := Format(FormatOptions{FS: fs, Dir: metaDir, Identity: identityOf(self), Voters: testVoters(1, 2, 3), Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest)})
+	err := Format(FormatOptions{
+		FS: fs, Dir: metaDir, Identity: identityOf(self), Voters: testVoters(1, 2, 3),
+		Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,6 +188,7 @@ func TestFormationRequiresAllVoters(t *testing.T) {
 		deliver(f[2], f[1])
 	}
 	if f[1].agreed() != nil || f[2].agreed() != nil || f[1].candidate() != nil {
-		t.Errorf("two of three agree on %q and %q, and state %x", members(f[1].agreed()), members(f[2].agreed()), f[1].candidate())
+		t.Errorf("two of three agree on %q and %q, and state %x", members(f[1].agreed()), members(f[2].agreed()),
+			f[1].candidate())
 	}
 }

@@ -166,7 +166,8 @@ func TestFailedSnapshotPauses(t *testing.T) {
 		learner := uint64(77)
 		err := h.post(func() error {
 			return h.core.node.raft.ProposeConfChange(&pb.ConfChangeV2{
-				Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: &learner}}, Context: encodeVoters(testVoters(1)),
+				Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: &learner}},
+				Context: encodeVoters(testVoters(1)),
 			})
 		})
 		if err != nil {

@@ -107,7 +107,9 @@ type request struct {
 	done  chan struct{}
 }
 
-func newRequest(ctx context.Context, fn func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error)) *request {
+func newRequest(
+	ctx context.Context, fn func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error),
+) *request {
 	r := &request{ctx: ctx, done: make(chan struct{})}
 	r.Request = Request{Run: fn, Done: func(reply any, err error) {
 		r.reply, r.err = reply, err
@@ -229,7 +231,9 @@ func (h *Host) KRaftVersion() int16 { return h.core.kraftVersion }
 // stale. fn must not retain the controller.
 //
 // The error is fn's, the result's, ErrNotController or ctx's. After the last two, the records may still commit.
-func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error)) (any, error) {
+func (h *Host) Do(
+	ctx context.Context, fn func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error),
+) (any, error) {
 	r := newRequest(ctx, fn)
 	select {
 	case h.queue <- r:

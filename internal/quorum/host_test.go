@@ -105,8 +105,12 @@ func setConfig(t testing.TB, h *Host, topic, value string) (int64, error) {
 func setConfigWithin(ctx context.Context, h *Host, topic, value string) (int64, error) {
 	reply, err := h.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		return controller.Result{
-			Records: []metadata.Record{&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: topic, Name: "retention.ms", Value: &value}},
-			Reply:   next,
+			Records: []metadata.Record{
+				&metadata.ConfigRecord{
+					ResourceType: metadata.ResourceTopic, ResourceName: topic, Name: "retention.ms", Value: &value,
+				},
+			},
+			Reply: next,
 		}, nil
 	})
 	if err != nil {
@@ -155,7 +159,8 @@ func TestM005_fresh_log(t *testing.T) {
 		}
 		if b.IsControl() {
 			rec, err := onlyControl(b)
-			if lc, ok := rec.(*metadata.LeaderChange); err != nil || !ok || lc.LeaderID != -1 || len(lc.Voters)+len(lc.GrantingVoters) > 0 {
+			if lc, ok := rec.(*metadata.LeaderChange); err != nil || !ok || lc.LeaderID != -1 ||
+				len(lc.Voters)+len(lc.GrantingVoters) > 0 {
 				t.Errorf("control record %+v, %v", rec, err)
 			}
 			names = append(names, "LeaderChange")
@@ -229,7 +234,8 @@ func TestM006_snapshot_equals_log(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if first := record.Batch(data[:record.Batch(data).Length()]); !first.IsControl() || first.BaseOffset() != 0 || first.PartitionLeaderEpoch() != int32(st.snapshot.Term) {
+	if first := record.Batch(data[:record.Batch(data).Length()]); !first.IsControl() || first.BaseOffset() != 0 ||
+		first.PartitionLeaderEpoch() != int32(st.snapshot.Term) {
 		t.Errorf("snapshot begins with %v", first)
 	}
 	for cut := range len(data) {
@@ -263,7 +269,11 @@ func TestM007_retention(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
-	h := startHost(t, fs, Config{SegmentBytes: 1 << 14, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 1 << 15, DeleteDelay: time.Nanosecond}})
+	h := startHost(t, fs, Config{
+		SegmentBytes: 1 << 14, Snapshots: SnapshotRules{
+			BytesBetween: 2000, RetentionBytes: 1 << 15, DeleteDelay: time.Nanosecond,
+		},
+	})
 	start := int64(0)
 	// How many snapshots there are by then depends on how soon their writers run.
 	for i := 0; i < 600 || start == 0 && i < 100_000; i++ {
@@ -277,7 +287,10 @@ func TestM007_retention(t *testing.T) {
 	snapshots := h.Status().snapshots
 	image := h.Committed()
 	swept := make(chan error, 1)
-	if err := h.post(func() error { swept <- h.core.snapshotter.sweep(time.Now().Add(2 * time.Minute)); return nil }); err != nil {
+	if err := h.post(func() error {
+		swept <- h.core.snapshotter.sweep(time.Now().Add(2 * time.Minute))
+		return nil
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-swept; err != nil {
@@ -495,8 +508,10 @@ func TestM020_next_offset_is_where_records_land(t *testing.T) {
 	err := h.core.node.store.batches(0, hw, 1<<20, func(b record.Batch) (bool, error) {
 		recs, err := decodeRecords(b)
 		for i, rec := range recs {
-			if c, ok := rec.(*metadata.ConfigRecord); ok && c.ResourceType == metadata.ResourceTopic && at[b.BaseOffset()+int64(i)] != c.ResourceName {
-				t.Errorf("offset %d holds %s, its request was told %s", b.BaseOffset()+int64(i), c.ResourceName, at[b.BaseOffset()+int64(i)])
+			if c, ok := rec.(*metadata.ConfigRecord); ok && c.ResourceType == metadata.ResourceTopic &&
+				at[b.BaseOffset()+int64(i)] != c.ResourceName {
+				t.Errorf("offset %d holds %s, its request was told %s", b.BaseOffset()+int64(i), c.ResourceName,
+					at[b.BaseOffset()+int64(i)])
 			}
 		}
 		return true, err
@@ -553,7 +568,10 @@ func TestHostRejectsForeignDisks(t *testing.T) {
 		t.Errorf("an empty disk opens: %v", err)
 	}
 	formatHost(t, fs)
-	err := Format(FormatOptions{FS: fs, Dir: metaDir, Identity: identityOf(testVoter(1)), Voters: testVoters(1), Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest)})
+	err := Format(FormatOptions{
+		FS: fs, Dir: metaDir, Identity: identityOf(testVoter(1)), Voters: testVoters(1),
+		Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest),
+	})
 	if !errors.Is(err, ErrFormatted) {
 		t.Errorf("formatted twice: %v", err)
 	}
@@ -630,7 +648,11 @@ func TestHostSurvivesAPanickingRequest(t *testing.T) {
 	formatHost(t, fs)
 	h := startHost(t, fs, Config{})
 	defer closeHost(t, h)
-	_, err := h.Do(t.Context(), func(*controller.Controller, time.Time, int64) (controller.Result, error) { panic("a mistake") })
+	_, err := h.Do(t.Context(), func(
+		*controller.Controller, time.Time, int64,
+	) (controller.Result, error) {
+		panic("a mistake")
+	})
 	var panicked *PanicError
 	if !errors.As(err, &panicked) || panicked.Value != "a mistake" {
 		t.Errorf("answered %v", err)
@@ -659,7 +681,10 @@ func TestHostRejections(t *testing.T) {
 		_, err := h.Do(t.Context(), func(*controller.Controller, time.Time, int64) (controller.Result, error) {
 			var recs []metadata.Record
 			for i := range 4 {
-				recs = append(recs, &metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: fmt.Sprint(i), Name: "retention.ms", Value: &large})
+				recs = append(recs, &metadata.ConfigRecord{
+					ResourceType: metadata.ResourceTopic, ResourceName: fmt.Sprint(i), Name: "retention.ms",
+					Value: &large,
+				})
 			}
 			return controller.Result{Records: recs, Atomic: atomic}, nil
 		})
@@ -745,7 +770,10 @@ func TestHostOnARealDisk(t *testing.T) {
 	t.Parallel()
 	o := hostOptions(vfs.OS(), Config{Snapshots: SnapshotRules{BytesBetween: 1}})
 	o.Dir = t.TempDir()
-	err := Format(FormatOptions{FS: o.FS, Dir: o.Dir, Identity: o.Identity, Voters: testVoters(1), Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest)})
+	err := Format(FormatOptions{
+		FS: o.FS, Dir: o.Dir, Identity: o.Identity, Voters: testVoters(1),
+		Bootstrap: metadata.BootstrapRecords(metadata.LevelLatest),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -784,7 +812,10 @@ func TestAtomicRecordsAreOneBatch(t *testing.T) {
 	build := func(atomic bool, n, size int) (batches int, err error) {
 		var records []metadata.Record
 		for i := range n {
-			records = append(records, &metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: fmt.Sprint(i), Name: "x", Value: new(strings.Repeat("v", size))})
+			records = append(records, &metadata.ConfigRecord{
+				ResourceType: metadata.ResourceTopic, ResourceName: fmt.Sprint(i), Name: "x",
+				Value: new(strings.Repeat("v", size)),
+			})
 		}
 		done := make(chan struct{})
 		if err := h.post(func() error {

@@ -82,7 +82,8 @@ func (e *ForeignVoterError) Error() string {
 	case e.Peer.ClusterID != e.ClusterID:
 		return fmt.Sprintf("peer (%s) is of another cluster, this is %s", e.Peer, e.ClusterID)
 	case e.Known:
-		return fmt.Sprintf("peer (%s) is not the voter of that node, whose directory is %s: only an empty directory at the voter's address replaces it", e.Peer, e.Registered)
+		return fmt.Sprintf("peer (%s) is not the voter of that node, whose directory is %s: only an empty directory at the voter's address replaces it",
+			e.Peer, e.Registered)
 	default:
 		return fmt.Sprintf("peer (%s) is not a voter", e.Peer)
 	}

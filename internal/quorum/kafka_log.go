@@ -296,7 +296,8 @@ func (k *kafkaReader) batch(b record.Batch) error {
 	case b.BaseOffset() != k.EndOffset:
 		return fmt.Errorf("batch at offset %d where %d was expected", b.BaseOffset(), k.EndOffset)
 	case b.PartitionLeaderEpoch() < k.Epoch:
-		return fmt.Errorf("batch at offset %d of epoch %d follows epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(), k.Epoch)
+		return fmt.Errorf("batch at offset %d of epoch %d follows epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(),
+			k.Epoch)
 	}
 	for i, rec := range records {
 		if err := k.delta.Replay(rec, b.BaseOffset()+int64(i)); err != nil {
@@ -399,18 +400,25 @@ func (k *kafkaReader) registeredByKafka(nodeID int32) bool {
 func (k *KafkaLog) Problems(self Identity) []string {
 	var found []string
 	if len(k.Voters) > 0 && !slices.Equal(k.Voters, []int32{self.NodeID}) {
-		found = append(found, fmt.Sprintf("the quorum has the voters %s: only a quorum of this node (%d) alone is taken over", idList(k.Voters), self.NodeID))
+		found = append(found,
+			fmt.Sprintf("the quorum has the voters %s: only a quorum of this node (%d) alone is taken over",
+				idList(k.Voters), self.NodeID))
 	}
 	for _, v := range k.VoterSet {
 		if v.VoterID == self.NodeID && v.VoterDirectoryID != self.DirectoryID {
-			found = append(found, fmt.Sprintf("the quorum knows this node under the directory id %s, meta.properties says %s: this is not the disk that voted", v.VoterDirectoryID, self.DirectoryID))
+			found = append(found,
+				fmt.Sprintf("the quorum knows this node under the directory id %s, meta.properties says %s: this is not the disk that voted",
+					v.VoterDirectoryID, self.DirectoryID))
 		}
 	}
 	if k.Prepared > 0 && k.EndOffset == 0 {
-		found = append(found, fmt.Sprintf("the cluster was formatted and never started, and %d records beside feature levels (SCRAM credentials) wait in its first checkpoint: start Apache Kafka once, or format anew", k.Prepared))
+		found = append(found,
+			fmt.Sprintf("the cluster was formatted and never started, and %d records other than feature levels (SCRAM credentials) are still in its bootstrap checkpoint: start Apache Kafka once, or format it again",
+				k.Prepared))
 	}
 	if k.EndOffset > 0 && k.Image.MetadataVersion() == 0 {
-		found = append(found, "the cluster's first start was not finished: no metadata.version is in the log; start Apache Kafka once more")
+		found = append(
+			found, "the cluster's first start was not finished: no metadata.version is in the log; start Apache Kafka once more")
 	}
 	return found
 }

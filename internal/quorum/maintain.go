@@ -58,7 +58,8 @@ const dirCheckInterval = 5 * time.Second
 type DirectoryGoneError struct{ Dir string }
 
 func (e *DirectoryGoneError) Error() string {
-	return fmt.Sprintf("the metadata directory %s is gone while the node runs: put its volume back and start again", e.Dir)
+	return fmt.Sprintf("the metadata directory %s is gone while the node runs: put its volume back and start again",
+		e.Dir)
 }
 
 // snapshotter creates snapshots and deletes old ones. It runs on the Core's goroutine, except for writing the file.
@@ -98,8 +99,14 @@ type retiredSnapshot struct {
 	due  time.Time
 }
 
-func newSnapshotter(fsys vfs.FS, dir string, store *storage, rules SnapshotRules, now time.Time, background func(work func()), logger *slog.Logger) (*snapshotter, error) {
-	k := &snapshotter{fs: fsys, dir: dir, store: store, rules: rules, background: background, log: logger, since: now, finished: make(chan snapshotOutcome, 1)}
+func newSnapshotter(
+	fsys vfs.FS, dir string, store *storage, rules SnapshotRules, now time.Time, background func(work func()),
+	logger *slog.Logger,
+) (*snapshotter, error) {
+	k := &snapshotter{
+		fs: fsys, dir: dir, store: store, rules: rules, background: background, log: logger, since: now,
+		finished: make(chan snapshotOutcome, 1),
+	}
 	return k, k.reload(now)
 }
 
@@ -181,13 +188,18 @@ func (k *snapshotter) due(now time.Time) bool {
 	if k.bytes == 0 {
 		return false
 	}
-	return k.rules.BytesBetween > 0 && k.bytes >= k.rules.BytesBetween || k.rules.MaxInterval > 0 && now.Sub(k.since) >= k.rules.MaxInterval
+	return k.rules.BytesBetween > 0 && k.bytes >= k.rules.BytesBetween ||
+		k.rules.MaxInterval > 0 && now.Sub(k.since) >= k.rules.MaxInterval
 }
 
 // begin writes img, which ends at pos, in the background. The result is sent to finished.
-func (k *snapshotter) begin(img *metadata.Image, pos position, membership *pb.ConfState, voters []Voter, now time.Time) {
+func (k *snapshotter) begin(
+	img *metadata.Image, pos position, membership *pb.ConfState, voters []Voter, now time.Time,
+) {
 	k.running, k.bytes, k.since = true, 0, now
-	outcome := snapshotOutcome{pos: pos, membership: proto.Clone(membership).(*pb.ConfState), voters: voters, started: now}
+	outcome := snapshotOutcome{
+		pos: pos, membership: proto.Clone(membership).(*pb.ConfState), voters: voters, started: now,
+	}
 	head := k.headFor(voters)
 	k.background(func() {
 		values, err := img.Encoded()
@@ -269,7 +281,8 @@ func (k *snapshotter) retire(now time.Time) error {
 	if _, err := k.store.log.Retain(now); err != nil {
 		return err
 	}
-	k.log.Info("metadata log start moved", "topic", kafka.MetadataTopic, "partition", 0, "from", from, "to", base.EndOffset, "cause", "retention", "snapshot", oldest.String())
+	k.log.Info("metadata log start moved", "topic", kafka.MetadataTopic, "partition", 0, "from", from,
+		"to", base.EndOffset, "cause", "retention", "snapshot", oldest.String())
 	k.list = slices.Clone(k.list[1:])
 	return k.remove(oldest, now)
 }
@@ -333,7 +346,8 @@ func (c *Core) snapshotFinished(s snapshotOutcome) error {
 	}
 	now := c.o.Now()
 	c.snapshotter.list = append(slices.Clone(c.snapshotter.list), s.pos.snapshotID())
-	c.log.Info("metadata snapshot", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.pos.EndOffset, "epoch", s.pos.Term, "took", now.Sub(s.started))
+	c.log.Info("metadata snapshot", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.pos.EndOffset,
+		"epoch", s.pos.Term, "took", now.Sub(s.started))
 	if err := c.snapshotter.retain(now); err != nil {
 		return err
 	}

@@ -28,7 +28,9 @@ var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 func testVoter(node int32) Voter {
 	return Voter{
 		VoterID: node, VoterDirectoryID: kafka.UUID{0: 0xd1, 15: byte(node)},
-		Endpoints:           []metadata.VoterEndpoint{{Name: "CONTROLLER", Host: fmt.Sprintf("c%d", node), Port: uint16(9000 + node)}},
+		Endpoints: []metadata.VoterEndpoint{
+			{Name: "CONTROLLER", Host: fmt.Sprintf("c%d", node), Port: uint16(9000 + node)},
+		},
 		KRaftVersionFeature: metadata.VersionRange{Max: 1},
 	}
 }
@@ -85,12 +87,15 @@ func drawEntry(t *rapid.T, index, term uint64) *pb.Entry {
 	case "v1":
 		e.Type = pb.EntryConfChange.Enum()
 		e.Data = marshal(t, &pb.ConfChange{
-			Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(rapid.Uint64().Draw(t, "node")), Context: rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "context"),
+			Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(rapid.Uint64().Draw(t, "node")),
+			Context: rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "context"),
 		})
 	case "v2", "voters":
 		c := &pb.ConfChangeV2{Transition: pb.ConfChangeTransitionJointImplicit.Enum()}
 		for range rapid.IntRange(0, 3).Draw(t, "changes") {
-			c.Changes = append(c.Changes, &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(rapid.Uint64().Draw(t, "node"))})
+			c.Changes = append(c.Changes, &pb.ConfChangeSingle{
+				Type: pb.ConfChangeAddNode.Enum(), NodeId: new(rapid.Uint64().Draw(t, "node")),
+			})
 		}
 		if rapid.Bool().Draw(t, "named") {
 			c.Context = encodeVoters(testVoters(1, int32(rapid.IntRange(2, 9).Draw(t, "voter"))))
@@ -112,7 +117,8 @@ func marshal(t interface{ Fatal(...any) }, m proto.Message) []byte {
 }
 
 func sameEntry(a, b *pb.Entry) bool {
-	return a.GetIndex() == b.GetIndex() && a.GetTerm() == b.GetTerm() && a.GetType() == b.GetType() && bytes.Equal(a.GetData(), b.GetData())
+	return a.GetIndex() == b.GetIndex() && a.GetTerm() == b.GetTerm() && a.GetType() == b.GetType() &&
+		bytes.Equal(a.GetData(), b.GetData())
 }
 
 // mappingModel is the reference model of a storage's entries and positions.
@@ -231,7 +237,10 @@ func TestRaftMappingProperty(t *testing.T) {
 		attempt := func(t *rapid.T, f func() error) bool {
 			pull := rapid.IntRange(-8, 12).Draw(t, "pull the plug at")
 			if pull >= 0 {
-				disk.Add(vfs.Rule{Kind: vfs.OpAny, Skip: pull, Count: -1, Err: errPulled, Short: rapid.IntRange(0, 80).Draw(t, "short")})
+				disk.Add(vfs.Rule{
+					Kind: vfs.OpAny, Skip: pull, Count: -1, Err: errPulled,
+					Short: rapid.IntRange(0, 80).Draw(t, "short"),
+				})
 			}
 			err := f()
 			if err != nil && !errors.Is(err, errPulled) {
@@ -296,7 +305,8 @@ func TestRaftMappingProperty(t *testing.T) {
 					case last-from < uint64(len(entries)) && m.holds(s, entries[:last-from+1]):
 						m.replace(t, entries[:last-from+1])
 					default:
-						t.Fatalf("crash while appending %d entries from %d left something else up to %d", len(entries), from, last)
+						t.Fatalf("crash while appending %d entries from %d left something else up to %d", len(entries),
+							from, last)
 					}
 				}
 				hard(t, done, term, commit)
@@ -321,7 +331,8 @@ func TestRaftMappingProperty(t *testing.T) {
 				s.state.commit = m.commit
 				membership := &pb.ConfState{Voters: []uint64{rapid.Uint64().Draw(t, "member")}}
 				done := attempt(t, func() error {
-					if err := writeSnapshot(disk, testDir, at.snapshotID(), at.Timestamp, func(func([]byte) bool) {}); err != nil {
+					if err := writeSnapshot(disk, testDir, at.snapshotID(), at.Timestamp,
+						func(func([]byte) bool) {}); err != nil {
 						return err
 					}
 					return s.snapshotTaken(at, membership, testVoters(1))
@@ -340,7 +351,8 @@ func TestRaftMappingProperty(t *testing.T) {
 				if m.base.Index == m.snapshot.Index {
 					t.Skip("starts at the snapshot")
 				}
-				at, err := s.positionAt(m.pos(rapid.Uint64Range(m.base.Index+1, m.snapshot.Index).Draw(t, "at")).EndOffset)
+				at, err := s.positionAt(m.pos(rapid.Uint64Range(m.base.Index+1, m.snapshot.Index).Draw(t,
+					"at")).EndOffset)
 				if err != nil || at != m.pos(at.Index) {
 					t.Fatalf("place is %+v (%v), want %+v", at, err, m.pos(at.Index))
 				}
@@ -374,7 +386,9 @@ func TestRaftMappingProperty(t *testing.T) {
 		}
 		for rest := m.entries; len(rest) > 0; {
 			n := rapid.IntRange(1, len(rest)).Draw(t, "portion")
-			if err := o.save(&pb.HardState{Term: new(m.term), Vote: new(uint64(0)), Commit: new(uint64(1))}, rest[:n]); err != nil {
+			if err := o.save(&pb.HardState{
+				Term: new(m.term), Vote: new(uint64(0)), Commit: new(uint64(1)),
+			}, rest[:n]); err != nil {
 				t.Fatal(err)
 			}
 			rest = rest[n:]
@@ -393,7 +407,8 @@ func TestM001_control_records_of_entries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if value := hex.EncodeToString(b[len(b)-10 : len(b)-1]); value != "0000ffffffff010100" || b.MaxTimestamp() != 0 || !b.IsControl() {
+	if value := hex.EncodeToString(b[len(b)-10 : len(b)-1]); value != "0000ffffffff010100" || b.MaxTimestamp() != 0 ||
+		!b.IsControl() {
 		t.Errorf("LeaderChange %s, timestamp %d", value, b.MaxTimestamp())
 	}
 	change := marshal(t, &pb.ConfChangeV2{Context: encodeVoters(testVoters(1, 2))})
@@ -409,7 +424,8 @@ func TestM001_control_records_of_entries(t *testing.T) {
 	if !ok || len(voters.Voters) != 2 || voters.Voters[1].Endpoints[0].Host != "c2" {
 		t.Errorf("membership change became %+v", rec)
 	}
-	if b.BaseOffset() != 40 || b.PartitionLeaderEpoch() != 3 || b.MaxTimestamp() != 1700000000000 || b.LastOffsetDelta() != 0 {
+	if b.BaseOffset() != 40 || b.PartitionLeaderEpoch() != 3 || b.MaxTimestamp() != 1700000000000 ||
+		b.LastOffsetDelta() != 0 {
 		t.Errorf("header %v", b[:record.HeaderSize])
 	}
 }
@@ -440,7 +456,9 @@ func saveEntries(t testing.TB, s *storage, term uint64, list ...mappingEntry) {
 	for _, e := range list {
 		entries = append(entries, &pb.Entry{Index: new(e.index), Term: new(e.term)})
 	}
-	if err := s.save(&pb.HardState{Term: new(term), Vote: new(uint64(0)), Commit: new(s.state.commit)}, entries); err != nil {
+	if err := s.save(&pb.HardState{
+		Term: new(term), Vote: new(uint64(0)), Commit: new(s.state.commit),
+	}, entries); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -458,27 +476,33 @@ func TestMessagesThatCannotBeStoredAreRejected(t *testing.T) {
 	broken := append([]byte(nil), data...)
 	broken[len(broken)-1] ^= 1
 	entry := func(kind pb.EntryType, term uint64, data []byte) *pb.Message {
-		return &pb.Message{Type: pb.MsgApp.Enum(), Entries: []*pb.Entry{{Type: kind.Enum(), Term: new(term), Index: new(uint64(5)), Data: data}}}
+		return &pb.Message{
+			Type: pb.MsgApp.Enum(), Entries: []*pb.Entry{
+				{Type: kind.Enum(), Term: new(term), Index: new(uint64(5)), Data: data},
+			},
+		}
 	}
 	for name, c := range map[string]struct {
 		m  *pb.Message
 		ok bool
 	}{
-		"data":            {entry(pb.EntryNormal, 1, data), true},
-		"empty":           {entry(pb.EntryNormal, 1, nil), true},
-		"leave":           {entry(pb.EntryConfChangeV2, 1, nil), true},
-		"vote":            {&pb.Message{Type: pb.MsgVote.Enum()}, true},
-		"proposal":        {&pb.Message{Type: pb.MsgProp.Enum()}, false},
-		"placed":          {entry(pb.EntryNormal, 1, placed), false},
-		"broken":          {entry(pb.EntryNormal, 1, broken), false},
-		"two batches":     {entry(pb.EntryNormal, 1, append(append([]byte(nil), data...), data...)), false},
-		"control batch":   {entry(pb.EntryNormal, 1, controlBatch(0, -1, 0, leaderChange(nil))), false},
-		"text":            {entry(pb.EntryNormal, 1, []byte("text")), false},
-		"term":            {entry(pb.EntryNormal, 1<<31, data), false},
-		"garbled change":  {entry(pb.EntryConfChange, 1, []byte{0xff}), false},
-		"unknown type":    {entry(pb.EntryType(9), 1, nil), false},
-		"empty snapshot":  {&pb.Message{Type: pb.MsgSnap.Enum()}, false},
-		"random snapshot": {&pb.Message{Type: pb.MsgSnap.Enum(), Snapshot: &pb.Snapshot{Data: bytes.Repeat([]byte{1}, 99)}}, false},
+		"data":           {entry(pb.EntryNormal, 1, data), true},
+		"empty":          {entry(pb.EntryNormal, 1, nil), true},
+		"leave":          {entry(pb.EntryConfChangeV2, 1, nil), true},
+		"vote":           {&pb.Message{Type: pb.MsgVote.Enum()}, true},
+		"proposal":       {&pb.Message{Type: pb.MsgProp.Enum()}, false},
+		"placed":         {entry(pb.EntryNormal, 1, placed), false},
+		"broken":         {entry(pb.EntryNormal, 1, broken), false},
+		"two batches":    {entry(pb.EntryNormal, 1, append(append([]byte(nil), data...), data...)), false},
+		"control batch":  {entry(pb.EntryNormal, 1, controlBatch(0, -1, 0, leaderChange(nil))), false},
+		"text":           {entry(pb.EntryNormal, 1, []byte("text")), false},
+		"term":           {entry(pb.EntryNormal, 1<<31, data), false},
+		"garbled change": {entry(pb.EntryConfChange, 1, []byte{0xff}), false},
+		"unknown type":   {entry(pb.EntryType(9), 1, nil), false},
+		"empty snapshot": {&pb.Message{Type: pb.MsgSnap.Enum()}, false},
+		"random snapshot": {
+			&pb.Message{Type: pb.MsgSnap.Enum(), Snapshot: &pb.Snapshot{Data: bytes.Repeat([]byte{1}, 99)}}, false,
+		},
 	} {
 		if err := checkMessage(c.m); (err == nil) != c.ok {
 			t.Errorf("%s: %v", name, err)
@@ -496,7 +520,9 @@ func TestVoteAloneIsWritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, vote := range []uint64{0, 7} {
-		if err := s.save(&pb.HardState{Term: new(uint64(5)), Vote: new(vote), Commit: new(uint64(1))}, nil); err != nil {
+		if err := s.save(&pb.HardState{
+			Term: new(uint64(5)), Vote: new(vote), Commit: new(uint64(1)),
+		}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -519,11 +545,15 @@ func TestCommittedEntriesAreNotReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	saveEntries(t, s, 1, mappingEntry{2, 1}, mappingEntry{3, 1}, mappingEntry{4, 1})
-	err = s.save(&pb.HardState{Term: new(uint64(2)), Vote: new(uint64(0)), Commit: new(uint64(3))}, []*pb.Entry{{Index: new(uint64(4)), Term: new(uint64(2))}})
+	err = s.save(&pb.HardState{
+		Term: new(uint64(2)), Vote: new(uint64(0)), Commit: new(uint64(3)),
+	}, []*pb.Entry{{Index: new(uint64(4)), Term: new(uint64(2))}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = s.save(&pb.HardState{Term: new(uint64(3)), Vote: new(uint64(0)), Commit: new(uint64(3))}, []*pb.Entry{{Index: new(uint64(3)), Term: new(uint64(3))}})
+	err = s.save(&pb.HardState{
+		Term: new(uint64(3)), Vote: new(uint64(0)), Commit: new(uint64(3)),
+	}, []*pb.Entry{{Index: new(uint64(3)), Term: new(uint64(3))}})
 	if term, _ := s.Term(3); err == nil || term != 1 || s.runs.lastIndex() != 4 {
 		t.Errorf("%v; index 3 is of term %d, the log ends at %d", err, term, s.runs.lastIndex())
 	}

@@ -52,7 +52,8 @@ func newNode(store *storage, c nodeConfig) (*node, error) {
 	id := RaftID(store.state.self.NodeID, store.state.self.DirectoryID)
 	n := &node{
 		id: id, store: store, term: store.state.term, vote: store.state.vote,
-		applied: store.state.snapshot, membership: proto.Clone(store.state.membership).(*pb.ConfState), voters: store.state.voters,
+		applied: store.state.snapshot, membership: proto.Clone(store.state.membership).(*pb.ConfState),
+		voters: store.state.voters,
 	}
 	config := &raft.Config{
 		ID:            id,
@@ -96,7 +97,8 @@ func guard(f func() error) (err error) {
 // alone reports whether this node is the only member of the quorum.
 func (n *node) alone() bool {
 	m := n.membership
-	return len(m.GetVoters()) == 1 && m.GetVoters()[0] == n.id && len(m.GetVotersOutgoing()) == 0 && len(m.GetLearners()) == 0
+	return len(m.GetVoters()) == 1 && m.GetVoters()[0] == n.id && len(m.GetVotersOutgoing()) == 0 &&
+		len(m.GetLearners()) == 0
 }
 
 // joint reports whether the applied membership is a joint configuration: decisions still need the old majority too.
@@ -115,7 +117,9 @@ func (n *node) leading() bool { return n.role == raft.StateLeader }
 func (n *node) propose(term, lastIndex uint64, data []byte, since int) error {
 	stored := n.store.runs.lastIndex()
 	if !n.leading() || n.term != term || stored+uint64(since) != lastIndex {
-		return &staleProposalError{term: term, lastIndex: lastIndex, nowTerm: n.term, nowLastIndex: stored + uint64(since)}
+		return &staleProposalError{
+			term: term, lastIndex: lastIndex, nowTerm: n.term, nowLastIndex: stored + uint64(since),
+		}
 	}
 	return guard(func() error { return n.raft.Propose(data) })
 }
@@ -124,7 +128,8 @@ func (n *node) propose(term, lastIndex uint64, data []byte, since int) error {
 type staleProposalError struct{ term, lastIndex, nowTerm, nowLastIndex uint64 }
 
 func (e *staleProposalError) Error() string {
-	return fmt.Sprintf("records were computed for term %d after index %d, the log is at term %d, index %d", e.term, e.lastIndex, e.nowTerm, e.nowLastIndex)
+	return fmt.Sprintf("records were computed for term %d after index %d, the log is at term %d, index %d", e.term,
+		e.lastIndex, e.nowTerm, e.nowLastIndex)
 }
 
 // readyHandlers holds the callbacks of drain.
@@ -194,7 +199,8 @@ func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 		n.applied = positionAfter(n.applied, batch, e.GetTerm())
 		n.applied.Index = e.GetIndex()
 		if end, ok := n.store.runs.offset(e.GetIndex() + 1); !ok || end != n.applied.EndOffset {
-			return fmt.Errorf("index %d ends at offset %d, but at %d in the log", e.GetIndex(), n.applied.EndOffset, end)
+			return fmt.Errorf("index %d ends at offset %d, but at %d in the log", e.GetIndex(), n.applied.EndOffset,
+				end)
 		}
 		if err := n.applyMembership(e); err != nil {
 			return err
@@ -268,12 +274,14 @@ func (n *node) forgetLeader() error { return guard(n.raft.ForgetLeader) }
 // cannot undo a step.
 func (n *node) step(m *pb.Message) error {
 	if err := checkMessage(m); err != nil {
-		n.store.logger.Warn("dropping invalid raft message", "from", m.GetFrom(), "type", m.GetType().String(), "error", err)
+		n.store.logger.Warn("dropping invalid raft message", "from", m.GetFrom(), "type", m.GetType().String(),
+			"error", err)
 		return nil
 	}
 	return guard(func() error {
 		err := n.raft.Step(m)
-		if errors.Is(err, raft.ErrStepPeerNotFound) || errors.Is(err, raft.ErrStepLocalMsg) || errors.Is(err, raft.ErrProposalDropped) {
+		if errors.Is(err, raft.ErrStepPeerNotFound) || errors.Is(err, raft.ErrStepLocalMsg) ||
+			errors.Is(err, raft.ErrProposalDropped) {
 			return nil
 		}
 		return err

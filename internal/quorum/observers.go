@@ -143,7 +143,9 @@ func isMetadataPartition(version int16, t *kmsg.FetchRequestTopic) bool {
 }
 
 // waitAndRead fills the partition's response and returns the status that it is based on.
-func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, response *kmsg.FetchResponseTopicPartition) *Status {
+func (o *observers) waitAndRead(
+	ctx context.Context, req *kmsg.FetchRequest, response *kmsg.FetchResponseTopicPartition,
+) *Status {
 	part := &req.Topics[0].Partitions[0]
 	at := fetchPoint{Offset: part.FetchOffset, Epoch: part.LastFetchedEpoch}
 	view := o.log.View()
@@ -188,7 +190,9 @@ func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, res
 }
 
 // read fills the response without waiting and reports whether the fetch can complete.
-func (o *observers) read(req *kmsg.FetchRequest, at fetchPoint, status *Status, response *kmsg.FetchResponseTopicPartition) (done bool, err error) {
+func (o *observers) read(
+	req *kmsg.FetchRequest, at fetchPoint, status *Status, response *kmsg.FetchResponseTopicPartition,
+) (done bool, err error) {
 	view := o.log.View()
 	defer view.Release()
 	end := max(status.HighWatermark, view.LogStartOffset)
@@ -328,7 +332,10 @@ func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener strin
 	return resp
 }
 
-func (o *observers) readSnapshot(req *kmsg.FetchSnapshotRequest, part *kmsg.FetchSnapshotRequestTopicPartition, status *Status, response *kmsg.FetchSnapshotResponseTopicPartition) error {
+func (o *observers) readSnapshot(
+	req *kmsg.FetchSnapshotRequest, part *kmsg.FetchSnapshotRequestTopicPartition, status *Status,
+	response *kmsg.FetchSnapshotResponseTopicPartition,
+) error {
 	if req.Topics[0].Topic != kafka.MetadataTopic || part.Partition != 0 {
 		return ErrUnknownTopicOrPartition
 	}

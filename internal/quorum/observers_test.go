@@ -55,10 +55,12 @@ func TestM032_fresh_observer_learns_the_leader(t *testing.T) {
 		req := fetchRequest(version, 0, 0, 0)
 		resp := h.Fetch(t.Context(), req, "CONTROLLER")
 		p := resp.Topics[0].Partitions[0]
-		if p.ErrorCode != 74 || p.CurrentLeader.LeaderID != 1 || p.CurrentLeader.LeaderEpoch != 1 || p.HighWatermark != -1 {
+		if p.ErrorCode != 74 || p.CurrentLeader.LeaderID != 1 || p.CurrentLeader.LeaderEpoch != 1 ||
+			p.HighWatermark != -1 {
 			t.Errorf("version %d: %+v", version, p)
 		}
-		if version < 17 && len(resp.Brokers) != 0 || version >= 17 && (len(resp.Brokers) != 1 || resp.Brokers[0].Host != "c1" || resp.Brokers[0].Port != 9001) {
+		if version < 17 && len(resp.Brokers) != 0 ||
+			version >= 17 && (len(resp.Brokers) != 1 || resp.Brokers[0].Host != "c1" || resp.Brokers[0].Port != 9001) {
 			t.Errorf("version %d: endpoints %+v", version, resp.Brokers)
 		}
 	}
@@ -89,9 +91,15 @@ func TestM034_bad_requests(t *testing.T) {
 		"other name at version 12": {func(r *kmsg.FetchRequest) { r.Version, r.Topics[0].Topic = 12, "a" }, 42, 0},
 		"wait < 0":                 {func(r *kmsg.FetchRequest) { r.MaxWaitMillis = -1 }, 0, 42},
 		"offset < 0":               {func(r *kmsg.FetchRequest) { r.Topics[0].Partitions[0].FetchOffset = -1 }, 0, 42},
-		"last epoch -1":            {func(r *kmsg.FetchRequest) { r.Topics[0].Partitions[0].LastFetchedEpoch = -1 }, 0, 42},
-		"last epoch > current":     {func(r *kmsg.FetchRequest) { r.Topics[0].Partitions[0].LastFetchedEpoch = 2 }, 0, 42},
-		"epoch + 1":                {func(r *kmsg.FetchRequest) { r.Topics[0].Partitions[0].CurrentLeaderEpoch = 2 }, 0, 75},
+		"last epoch -1": {func(r *kmsg.FetchRequest) {
+			r.Topics[0].Partitions[0].LastFetchedEpoch = -1
+		}, 0, 42},
+		"last epoch > current": {func(r *kmsg.FetchRequest) {
+			r.Topics[0].Partitions[0].LastFetchedEpoch = 2
+		}, 0, 42},
+		"epoch + 1": {func(r *kmsg.FetchRequest) {
+			r.Topics[0].Partitions[0].CurrentLeaderEpoch = 2
+		}, 0, 75},
 	} {
 		req := fetchRequest(18, 1, 0, 0)
 		c.change(req)
@@ -136,7 +144,9 @@ func TestM035_fetch_from_zero(t *testing.T) {
 func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 	t.Parallel()
 	cache := epoch.Cache{}
-	for _, e := range []epoch.Entry{{Epoch: 1, StartOffset: 0}, {Epoch: 2, StartOffset: 50}, {Epoch: 4, StartOffset: 95}} {
+	for _, e := range []epoch.Entry{
+		{Epoch: 1, StartOffset: 0}, {Epoch: 2, StartOffset: 50}, {Epoch: 4, StartOffset: 95},
+	} {
 		next, _, err := cache.Assign(e.Epoch, e.StartOffset)
 		if err != nil {
 			t.Fatal(err)
@@ -150,7 +160,8 @@ func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 			{0, 0}: "snapshot", {0, 4}: "snapshot",
 			{40, 1}: "snapshot", {60, 1}: "snapshot", {80, 1}: "snapshot",
 			{60, 2}: "records", {90, 2}: "records", {97, 4}: "records", {100, 4}: "records",
-			{97, 2}: "diverging 95 2", {120, 2}: "diverging 95 2", {90, 3}: "diverging 95 2", {101, 4}: "diverging 100 4",
+			{97, 2}: "diverging 95 2", {120, 2}: "diverging 95 2", {90, 3}: "diverging 95 2",
+			{101, 4}: "diverging 100 4",
 		} {
 			got := "records"
 			switch v := shape.validate(at); {
@@ -203,7 +214,8 @@ func TestM037_long_poll(t *testing.T) {
 			t.Errorf("idle: answered after %v, %d bytes", took, len(p.RecordBatches))
 		}
 		_, p := idle(17, 1<<63-1, 500)
-		if woken := time.Since(last); len(p.RecordBatches) == 0 || woken < 500*time.Millisecond || woken > 600*time.Millisecond {
+		if woken := time.Since(last); len(p.RecordBatches) == 0 || woken < 500*time.Millisecond ||
+			woken > 600*time.Millisecond {
 			t.Errorf("NoOp: %d bytes %v after the last one", len(p.RecordBatches), woken)
 		}
 		hw = h.Status().HighWatermark
@@ -249,7 +261,9 @@ func TestM038_fetch_snapshot(t *testing.T) {
 	defer closeHost(t, h)
 	waitFor(t, h, func(s *Status) bool { return len(s.snapshots) > 0 })
 	id := h.Status().snapshots[0]
-	ask := func(change func(*kmsg.FetchSnapshotRequest, *kmsg.FetchSnapshotRequestTopicPartition)) (*kmsg.FetchSnapshotResponse, kmsg.FetchSnapshotResponseTopicPartition) {
+	ask := func(
+		change func(*kmsg.FetchSnapshotRequest, *kmsg.FetchSnapshotRequestTopicPartition),
+	) (*kmsg.FetchSnapshotResponse, kmsg.FetchSnapshotResponseTopicPartition) {
 		req := kmsg.NewPtrFetchSnapshotRequest()
 		req.Version, req.MaxBytes = 1, 7
 		topic := kmsg.NewFetchSnapshotRequestTopic()
@@ -274,7 +288,8 @@ func TestM038_fetch_snapshot(t *testing.T) {
 		resp, p := ask(func(_ *kmsg.FetchSnapshotRequest, p *kmsg.FetchSnapshotRequestTopicPartition) {
 			p.Position = int64(len(got))
 		})
-		if p.ErrorCode != 0 || p.Size != int64(len(file)) || p.Position != int64(len(got)) || len(p.Bytes) == 0 || len(p.Bytes) > 7 || len(resp.NodeEndpoints) != 1 {
+		if p.ErrorCode != 0 || p.Size != int64(len(file)) || p.Position != int64(len(got)) || len(p.Bytes) == 0 ||
+			len(p.Bytes) > 7 || len(resp.NodeEndpoints) != 1 {
 			t.Fatalf("at %d of %d: %+v", len(got), len(file), p)
 		}
 		got = append(got, p.Bytes...)
@@ -288,16 +303,20 @@ func TestM038_fetch_snapshot(t *testing.T) {
 		top    int16
 		code   int16
 	}{
-		"other cluster":    {func(r *kmsg.FetchSnapshotRequest, _ *part) { r.ClusterID = new("another") }, 104, 0},
-		"two topics":       {func(r *kmsg.FetchSnapshotRequest, _ *part) { r.Topics = append(r.Topics, r.Topics[0]) }, 42, 0},
+		"other cluster": {func(r *kmsg.FetchSnapshotRequest, _ *part) { r.ClusterID = new("another") }, 104, 0},
+		"two topics": {func(r *kmsg.FetchSnapshotRequest, _ *part) {
+			r.Topics = append(r.Topics, r.Topics[0])
+		}, 42, 0},
 		"other topic":      {func(r *kmsg.FetchSnapshotRequest, _ *part) { r.Topics[0].Topic = "a" }, 0, 3},
 		"other partition":  {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Partition = 1 }, 0, 3},
 		"old epoch":        {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.CurrentLeaderEpoch = 0 }, 0, 74},
 		"new epoch":        {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.CurrentLeaderEpoch = 2 }, 0, 75},
 		"unknown snapshot": {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.SnapshotID.EndOffset++ }, 0, 98},
-		"bootstrap":        {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.SnapshotID.EndOffset, p.SnapshotID.Epoch = 0, 0 }, 0, 98},
-		"position = size":  {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Position = int64(len(file)) }, 0, 99},
-		"position < 0":     {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Position = -1 }, 0, 99},
+		"bootstrap": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.SnapshotID.EndOffset, p.SnapshotID.Epoch = 0, 0
+		}, 0, 98},
+		"position = size": {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Position = int64(len(file)) }, 0, 99},
+		"position < 0":    {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Position = -1 }, 0, 99},
 	} {
 		resp, p := ask(c.change)
 		if resp.ErrorCode != c.top || p.ErrorCode != c.code {
@@ -387,15 +406,19 @@ func TestDescribeQuorum(t *testing.T) {
 			return resp
 		}
 		// A request that names any other partition fails entirely.
-		for _, names := range [][]string{{"a"}, {kafka.MetadataTopic, "a"}, {kafka.MetadataTopic, kafka.MetadataTopic}} {
+		for _, names := range [][]string{
+			{"a"}, {kafka.MetadataTopic, "a"}, {kafka.MetadataTopic, kafka.MetadataTopic},
+		} {
 			resp := ask(names...)
-			if p := resp.Topics[0].Partitions[0]; len(resp.Nodes) != 0 || p.ErrorCode != 3 || p.ErrorMessage == nil || *p.ErrorMessage == "" || p.LeaderID != 0 || p.HighWatermark != 0 || len(p.CurrentVoters) != 0 {
+			if p := resp.Topics[0].Partitions[0]; len(resp.Nodes) != 0 || p.ErrorCode != 3 || p.ErrorMessage == nil ||
+				*p.ErrorMessage == "" || p.LeaderID != 0 || p.HighWatermark != 0 || len(p.CurrentVoters) != 0 {
 				t.Errorf("%v: answer %+v", names, resp)
 			}
 		}
 		describe := func() kmsg.DescribeQuorumResponseTopicPartition {
 			resp := ask(kafka.MetadataTopic)
-			if len(resp.Nodes) != 1 || len(resp.Nodes[0].Listeners) != 1 || resp.ErrorMessage == nil || *resp.ErrorMessage != "" {
+			if len(resp.Nodes) != 1 || len(resp.Nodes[0].Listeners) != 1 || resp.ErrorMessage == nil ||
+				*resp.ErrorMessage != "" {
 				t.Errorf("answer %+v", resp)
 			}
 			return resp.Topics[0].Partitions[0]
@@ -405,10 +428,12 @@ func TestDescribeQuorum(t *testing.T) {
 		if p.LeaderID != 1 || p.LeaderEpoch != 1 || p.HighWatermark != hw || len(p.CurrentVoters) != 1 {
 			t.Errorf("quorum %+v", p)
 		}
-		if v := p.CurrentVoters[0]; v.ReplicaID != 1 || v.ReplicaDirectoryID != testVoter(1).VoterDirectoryID || v.LogEndOffset != hw || v.LastCaughtUpTimestamp != time.Now().UnixMilli() {
+		if v := p.CurrentVoters[0]; v.ReplicaID != 1 || v.ReplicaDirectoryID != testVoter(1).VoterDirectoryID ||
+			v.LogEndOffset != hw || v.LastCaughtUpTimestamp != time.Now().UnixMilli() {
 			t.Errorf("voter %+v", v)
 		}
-		if len(p.Observers) != 1 || p.Observers[0].ReplicaID != 7 || p.Observers[0].LogEndOffset != 0 || p.Observers[0].LastCaughtUpTimestamp != -1 {
+		if len(p.Observers) != 1 || p.Observers[0].ReplicaID != 7 || p.Observers[0].LogEndOffset != 0 ||
+			p.Observers[0].LastCaughtUpTimestamp != -1 {
 			t.Errorf("observers %+v", p.Observers)
 		}
 		fetchOne(t, h, fetchRequest(17, 1, hw, 1))

@@ -75,8 +75,13 @@ type PeerTransport struct {
 
 // NewPeerTransport returns a transport with no peers.
 func NewPeerTransport(o PeerTransportOptions) *PeerTransport {
-	m := &PeerTransport{o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1)}
-	m.self = Voter{VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
+	m := &PeerTransport{
+		o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1),
+	}
+	m.self = Voter{
+		VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID,
+		KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1},
+	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	return m
 }
@@ -202,7 +207,8 @@ func checkSameQuorum(ours *Status, stated []byte) error {
 	if len(theirs) == 0 || slices.ContainsFunc(theirs, ours.votes) {
 		return nil
 	}
-	return fmt.Errorf("%w: none of its voters (%s) is one here; if what it holds is not needed, start it with an empty metadata directory, not formatted with --standalone, and add it again", ErrOtherQuorum, members(theirs))
+	return fmt.Errorf("%w: none of its voters (%s) is one here; if what it holds is not needed, start it with an empty metadata directory, not formatted with --standalone, and add it again",
+		ErrOtherQuorum, members(theirs))
 }
 
 // CheckNoTwin fails if another process responds with this node's ids at this voter's address: one of the two runs on a
@@ -219,7 +225,8 @@ func (m *PeerTransport) CheckNoTwin(ctx context.Context, s *Status) error {
 	// A copy may advertise the same endpoints. But until Attach, a restarted process does not state Formed.
 	resp, err := m.identify(ctx, addr)
 	if err == nil && m.check(voter, resp) == nil && (resp.Formed != own.Formed || !bytes.Equal(resp.Self, own.Self)) {
-		return fmt.Errorf("%s runs at %s already, so this metadata directory is a copy: a new controller needs its own node.id and an empty directory", m.o.Identity, addr)
+		return fmt.Errorf("%s runs at %s already, so this metadata directory is a copy: a new controller needs its own node.id and an empty directory",
+			m.o.Identity, addr)
 	}
 	return nil
 }
@@ -550,7 +557,9 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 func (m *PeerTransport) dial(ctx context.Context, addr string) (*wire.Conn, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
-	return m.o.Dialer.Dial(limited, addr, wire.DialOptions{ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID))})
+	return m.o.Dialer.Dial(limited, addr, wire.DialOptions{
+		ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID)),
+	})
 }
 
 // check verifies that resp is from the expected voter and has no error.

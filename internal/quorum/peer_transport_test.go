@@ -27,7 +27,8 @@ func TestExitingLeaderIsProbedUntilConnectionRefused(t *testing.T) {
 		answers := []error{syscall.ECONNRESET, syscall.ECONNRESET, syscall.ECONNREFUSED}
 		dials := 0
 		m := NewPeerTransport(PeerTransportOptions{
-			Identity: identityOf(testVoter(id%3 + 1)), Addresses: map[int32]string{id: "leader:1"}, Timeout: follower.core.o.Config.ElectionTimeout,
+			Identity: identityOf(testVoter(id%3 + 1)), Addresses: map[int32]string{id: "leader:1"},
+			Timeout: follower.core.o.Config.ElectionTimeout,
 			Dialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				dials++
 				return nil, answers[min(dials, len(answers))-1]

@@ -61,7 +61,8 @@ func (c *Core) OtherDirectory(voter Voter, found Identity, st Statement) {
 		}
 		delete(c.successors, oldID)
 		ledger.Record(c.log, ledger.Entry{Reason: ledger.VoterReplaced, Info: ledger.BrokerInfo{
-			Broker: voter.VoterID, FromDirectory: voter.VoterDirectoryID.String(), ToDirectory: found.DirectoryID.String(),
+			Broker: voter.VoterID, FromDirectory: voter.VoterDirectoryID.String(),
+			ToDirectory: found.DirectoryID.String(),
 		}})
 	}
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {

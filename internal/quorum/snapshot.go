@@ -93,7 +93,8 @@ func cleanSnapshots(fsys vfs.FS, dir string, st *state) error {
 		id, finished := parseSnapshotName(e.Name())
 		leftover := strings.HasSuffix(e.Name(), partSuffix) || strings.HasSuffix(e.Name(), deletedSuffix)
 		present = present || finished && id == newest
-		stale := finished && id != (SnapshotID{}) && id != newest && (id.EndOffset < st.base.EndOffset || compareSnapshots(id, newest) > 0)
+		stale := finished && id != (SnapshotID{}) && id != newest &&
+			(id.EndOffset < st.base.EndOffset || compareSnapshots(id, newest) > 0)
 		if leftover || stale {
 			if err := fsys.Remove(filepath.Join(dir, e.Name())); err != nil {
 				return err
@@ -108,7 +109,9 @@ func cleanSnapshots(fsys vfs.FS, dir string, st *state) error {
 
 // writeSnapshot atomically and durably writes a snapshot of the encoded records. timestamp is that of the last included
 // batch, in milliseconds. head is written in the header's batch.
-func writeSnapshot(fsys vfs.FS, dir string, id SnapshotID, timestamp int64, records iter.Seq[[]byte], head ...metadata.ControlRecord) error {
+func writeSnapshot(
+	fsys vfs.FS, dir string, id SnapshotID, timestamp int64, records iter.Seq[[]byte], head ...metadata.ControlRecord,
+) error {
 	return writePart(fsys, dir, id, func(write func([]byte) error) error {
 		offset := int64(0)
 		put := func(b record.Batch) error {
@@ -202,7 +205,9 @@ func readSnapshot(fsys vfs.FS, name string, f func(value []byte) error) error {
 }
 
 // readSnapshotWith is like readSnapshot but also passes control records of known types to control.
-func readSnapshotWith(fsys vfs.FS, name string, f func(value []byte) error, control func(metadata.ControlRecord)) error {
+func readSnapshotWith(
+	fsys vfs.FS, name string, f func(value []byte) error, control func(metadata.ControlRecord),
+) error {
 	data, err := vfs.ReadFile(fsys, name)
 	if err != nil {
 		return err
@@ -249,7 +254,9 @@ func walkSnapshotWith(data []byte, f func(value []byte) error, control func(meta
 	return nil
 }
 
-func walkSnapshotBatch(b record.Batch, first bool, footer *bool, f func(value []byte) error, control func(metadata.ControlRecord)) error {
+func walkSnapshotBatch(
+	b record.Batch, first bool, footer *bool, f func(value []byte) error, control func(metadata.ControlRecord),
+) error {
 	it := record.NewRecordIterator(b, record.Limits{})
 	defer it.Close()
 	for i := 0; it.Next(); i++ {

@@ -48,7 +48,8 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 	if m.replayed != id.EndOffset {
 		t.Fatalf("log ends at %d, the snapshot at %d", m.replayed, id.EndOffset)
 	}
-	snapshot, err := readImage(fs, filepath.Join(kafkaLog, id.file()), position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
+	snapshot, err := readImage(fs, filepath.Join(kafkaLog, id.file()),
+		position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +74,8 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ours, err := readImage(mem, filepath.Join(testDir, id.file()), position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
+	ours, err := readImage(mem, filepath.Join(testDir, id.file()),
+		position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +103,8 @@ func TestSnapshotInstallIsAtomic(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	saveEntries(t, ls, 5, mappingEntry{2, 5}, mappingEntry{3, 5}, mappingEntry{4, 5}, mappingEntry{5, 5}, mappingEntry{6, 5})
+	saveEntries(t, ls, 5, mappingEntry{2, 5}, mappingEntry{3, 5}, mappingEntry{4, 5}, mappingEntry{5, 5},
+		mappingEntry{6, 5})
 	ls.state.commit = 6
 	at, err := ls.positionAt(ls.runs.nextOffs)
 	if err != nil {
@@ -153,10 +156,12 @@ func TestSnapshotInstallIsAtomic(t *testing.T) {
 			term, _ := s.Term(last)
 			first, _ := s.FirstIndex()
 			switch {
-			case first == 7 && last == 6 && term == 5 && s.state.term == 5 && s.endOffset() == at.EndOffset && !s.state.reset:
+			case first == 7 && last == 6 && term == 5 && s.state.term == 5 && s.endOffset() == at.EndOffset &&
+				!s.state.reset:
 			case !done && first == 2 && last == 11 && term == 3 && s.state.term == 3:
 			default:
-				t.Errorf("crash at operation %d (installed: %v): indexes %d to %d, last of term %d, state of term %d, log ends at %d", skip, done, first, last, term, s.state.term, s.endOffset())
+				t.Errorf("crash at operation %d (installed: %v): indexes %d to %d, last of term %d, state of term %d, log ends at %d",
+					skip, done, first, last, term, s.state.term, s.endOffset())
 			}
 			if first == 7 {
 				a, _ := vfs.ReadFile(mem, filepath.Join(testDir, at.snapshotID().file()))
@@ -178,7 +183,10 @@ func TestSnapshotInstallIsAtomic(t *testing.T) {
 // A snapshot corrupted in transit is not installed.
 func TestSnapshotFromAnotherVoterIsChecked(t *testing.T) {
 	t.Parallel()
-	s := state{snapshot: position{Index: 9, Term: 2, EndOffset: 30}, membership: &pb.ConfState{Voters: []uint64{1}}, voters: testVoters(1)}
+	s := state{
+		snapshot: position{Index: 9, Term: 2, EndOffset: 30}, membership: &pb.ConfState{Voters: []uint64{1}},
+		voters: testVoters(1),
+	}
 	data, err := appendMembership(appendPosition(nil, s.snapshot), s.membership, s.voters)
 	if err != nil {
 		t.Fatal(err)
@@ -187,7 +195,9 @@ func TestSnapshotFromAnotherVoterIsChecked(t *testing.T) {
 	if err := mem.MkdirAll(testDir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := writeSnapshot(mem, testDir, s.snapshot.snapshotID(), 5, func(yield func([]byte) bool) { yield([]byte("record")) }); err != nil {
+	if err := writeSnapshot(mem, testDir, s.snapshot.snapshotID(), 5, func(yield func([]byte) bool) {
+		yield([]byte("record"))
+	}); err != nil {
 		t.Fatal(err)
 	}
 	file, err := vfs.ReadFile(mem, filepath.Join(testDir, s.snapshot.snapshotID().file()))
@@ -196,7 +206,10 @@ func TestSnapshotFromAnotherVoterIsChecked(t *testing.T) {
 	}
 	whole := append(data, file...)
 	check := func(data []byte) error {
-		_, err := checkSnapshot(&pb.Snapshot{Data: data, Metadata: &pb.SnapshotMetadata{Index: new(uint64(9)), Term: new(uint64(2)), ConfState: s.membership}})
+		_, err := checkSnapshot(&pb.Snapshot{
+			Data:     data,
+			Metadata: &pb.SnapshotMetadata{Index: new(uint64(9)), Term: new(uint64(2)), ConfState: s.membership},
+		})
 		return err
 	}
 	if err := check(whole); err != nil {

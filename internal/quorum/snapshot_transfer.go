@@ -61,9 +61,11 @@ func (d *Download) Take(response *kmsg.FetchSnapshotResponse) (whole bool, err e
 	chunk, position := &response.Topics[0].Partitions[0], int64(len(d.bytes))
 	if chunk.ErrorCode != 0 {
 		d.bytes = nil // the snapshot or leader may have changed; restart
-		return false, fmt.Errorf("FetchSnapshot of %s at position %d failed with error code %d", d.id, position, chunk.ErrorCode)
+		return false, fmt.Errorf("FetchSnapshot of %s at position %d failed with error code %d", d.id, position,
+			chunk.ErrorCode)
 	}
-	if chunk.SnapshotID.EndOffset != d.id.EndOffset || chunk.SnapshotID.Epoch != d.id.Epoch || chunk.Position != position {
+	if chunk.SnapshotID.EndOffset != d.id.EndOffset || chunk.SnapshotID.Epoch != d.id.Epoch ||
+		chunk.Position != position {
 		return false, errors.New("FetchSnapshot response has the wrong snapshot ID or position")
 	}
 	d.bytes = append(d.bytes, chunk.Bytes...)
@@ -132,7 +134,9 @@ func (m *PeerTransport) fetchChunks(ctx context.Context, addr string, epoch int3
 	}
 }
 
-func (m *PeerTransport) fetchChunk(ctx context.Context, conn *wire.Conn, epoch int32, d *Download) (whole bool, err error) {
+func (m *PeerTransport) fetchChunk(
+	ctx context.Context, conn *wire.Conn, epoch int32, d *Download,
+) (whole bool, err error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	resp, err := conn.Request(limited, d.Request(m.o.Identity, epoch))

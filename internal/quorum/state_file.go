@@ -55,7 +55,8 @@ type CorruptStateError struct {
 }
 
 func (e *CorruptStateError) Error() string {
-	return fmt.Sprintf("quorum state %s is corrupt and cannot be rebuilt: %v; put the file back from a copy, or, where other voters have the metadata, remove this voter and add it again with an empty directory", e.File, e.Err)
+	return fmt.Sprintf("quorum state %s is corrupt and cannot be rebuilt: %v; put the file back from a copy, or, where other voters have the metadata, remove this voter and add it again with an empty directory",
+		e.File, e.Err)
 }
 func (e *CorruptStateError) Unwrap() error { return e.Err }
 
@@ -192,8 +193,10 @@ func decodeState(data []byte) (state, error) {
 	if len(f.b) != 0 {
 		return state{}, fmt.Errorf("%d bytes left over", len(f.b))
 	}
-	if s.base.Index > s.snapshot.Index || s.snapshot.Index > s.commit || s.base.EndOffset > s.snapshot.EndOffset || s.base.EndOffset < 0 {
-		return state{}, fmt.Errorf("log start %+v, snapshot %+v and commit index %d are out of order", s.base, s.snapshot, s.commit)
+	if s.base.Index > s.snapshot.Index || s.snapshot.Index > s.commit || s.base.EndOffset > s.snapshot.EndOffset ||
+		s.base.EndOffset < 0 {
+		return state{}, fmt.Errorf("log start %+v, snapshot %+v and commit index %d are out of order", s.base,
+			s.snapshot, s.commit)
 	}
 	return s, nil
 }

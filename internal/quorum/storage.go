@@ -86,7 +86,8 @@ type LostEntriesError struct {
 }
 
 func (e *LostEntriesError) Error() string {
-	return fmt.Sprintf("metadata log in %s ends at offset %d (index %d, 0 if below the snapshot), but index %d was committed (newest snapshot: offset %d, index %d): synced data is gone", e.Dir, e.EndOffset, e.LastIndex, e.Commit, e.SnapshotEndsAt, e.SnapshotAtIndex)
+	return fmt.Sprintf("metadata log in %s ends at offset %d (index %d, 0 if below the snapshot), but index %d was committed (newest snapshot: offset %d, index %d): synced data is gone",
+		e.Dir, e.EndOffset, e.LastIndex, e.Commit, e.SnapshotEndsAt, e.SnapshotAtIndex)
 }
 
 // openStorage recovers the state and log. ErrNotFormatted, *CorruptStateError, *ForeignDiskError and *LostEntriesError
@@ -102,7 +103,8 @@ func openStorage(o storageOptions) (*storage, error) {
 	l, err := log.Open(log.Options{
 		FS: o.fs, Dir: o.dir, Topic: kafka.MetadataTopic, Partition: 0, TopicID: TopicID, Config: o.logConfig,
 		// Every append is synced, so the log is durable up to the snapshot.
-		RecoveryPoint: st.snapshot.EndOffset, LogStart: st.base.EndOffset, HighWatermark: -1, Now: o.now, Logger: o.logger,
+		RecoveryPoint: st.snapshot.EndOffset, LogStart: st.base.EndOffset, HighWatermark: -1, Now: o.now,
+		Logger: o.logger,
 	})
 	if err != nil {
 		return nil, err
@@ -123,7 +125,8 @@ func (s *storage) load() error {
 	if s.state.reset || end < s.state.snapshot.EndOffset {
 		// A snapshot install was interrupted, or the log ends below the snapshot. Restart the log at the snapshot.
 		if end > s.state.base.EndOffset || end < s.state.snapshot.EndOffset {
-			s.logger.Warn("resetting metadata log to the latest snapshot", "from", end, "to", s.state.snapshot.EndOffset)
+			s.logger.Warn("resetting metadata log to the latest snapshot", "from", end,
+				"to", s.state.snapshot.EndOffset)
 		}
 		next := s.state
 		next.base, next.reset = next.snapshot, true
@@ -137,16 +140,19 @@ func (s *storage) load() error {
 		return err
 	}
 	if _, ok := s.runs.indexBefore(s.state.snapshot.EndOffset); !ok {
-		return fmt.Errorf("snapshot at offset %d does not end between two batches of the log", s.state.snapshot.EndOffset)
+		return fmt.Errorf("snapshot at offset %d does not end between two batches of the log",
+			s.state.snapshot.EndOffset)
 	}
 	if at, _ := s.runs.indexBefore(s.state.snapshot.EndOffset); at != s.state.snapshot.Index {
-		return fmt.Errorf("offset %d is after index %d, but the snapshot there is of index %d", s.state.snapshot.EndOffset, at, s.state.snapshot.Index)
+		return fmt.Errorf("offset %d is after index %d, but the snapshot there is of index %d",
+			s.state.snapshot.EndOffset, at, s.state.snapshot.Index)
 	}
 	if s.runs.lastIndex() < s.state.commit {
 		return s.lost(s.runs.nextOffs, s.runs.lastIndex())
 	}
 	if s.runs.lastTerm() > s.state.term {
-		return fmt.Errorf("metadata log has entries of epoch %d, the quorum state is of epoch %d", s.runs.lastTerm(), s.state.term)
+		return fmt.Errorf("metadata log has entries of epoch %d, the quorum state is of epoch %d", s.runs.lastTerm(),
+			s.state.term)
 	}
 	if err := s.inferMembershipCommit(); err != nil {
 		return err
@@ -235,7 +241,8 @@ func (s *storage) scan() error {
 func (s *storage) scanBatches() error {
 	return s.batches(s.state.base.EndOffset, math.MaxInt64, scanBytes, func(b record.Batch) (bool, error) {
 		if uint64(b.PartitionLeaderEpoch()) < s.runs.lastTerm() {
-			return false, fmt.Errorf("batch at offset %d of epoch %d follows epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(), s.runs.lastTerm())
+			return false, fmt.Errorf("batch at offset %d of epoch %d follows epoch %d", b.BaseOffset(),
+				b.PartitionLeaderEpoch(), s.runs.lastTerm())
 		}
 		s.runs.append(uint64(b.PartitionLeaderEpoch()), int64(b.LastOffsetDelta())+1)
 		s.lastTimestamp = b.MaxTimestamp()
@@ -465,7 +472,8 @@ func (s *storage) truncate(index uint64) error {
 		return nil
 	}
 	if index <= s.state.commit || index > s.runs.next {
-		return fmt.Errorf("raft replaces index %d, but the log ends at %d and %d is committed", index, s.runs.lastIndex(), s.state.commit)
+		return fmt.Errorf("raft replaces index %d, but the log ends at %d and %d is committed", index,
+			s.runs.lastIndex(), s.state.commit)
 	}
 	offset, _ := s.runs.offset(index)
 	if err := s.log.TruncateTo(offset, "raft entries of a newer epoch"); err != nil {
@@ -501,11 +509,14 @@ func (s *storage) findLastTimestamp() error {
 // append writes entries in a single log append.
 func (s *storage) append(entries []*pb.Entry) error {
 	var raw []byte
-	pos := position{Index: s.runs.lastIndex(), Term: s.runs.lastTerm(), EndOffset: s.runs.nextOffs, Timestamp: s.lastTimestamp}
+	pos := position{
+		Index: s.runs.lastIndex(), Term: s.runs.lastTerm(), EndOffset: s.runs.nextOffs, Timestamp: s.lastTimestamp,
+	}
 	appended := make([]position, 0, len(entries))
 	for _, e := range entries {
 		if e.GetIndex() != pos.Index+1 || e.GetTerm() < pos.Term || e.GetTerm() > math.MaxInt32 {
-			return fmt.Errorf("entry (index %d, term %d) cannot follow (index %d, term %d)", e.GetIndex(), e.GetTerm(), pos.Index, pos.Term)
+			return fmt.Errorf("entry (index %d, term %d) cannot follow (index %d, term %d)", e.GetIndex(), e.GetTerm(),
+				pos.Index, pos.Term)
 		}
 		batch, err := encodeEntry(e, pos.EndOffset, pos.Timestamp)
 		if err != nil {

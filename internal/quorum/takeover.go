@@ -38,7 +38,8 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	}
 	var head []metadata.ControlRecord
 	if k.KRaftVersion > 0 {
-		head = append(head, &metadata.KRaftVersion{KRaftVersion: k.KRaftVersion}, &metadata.Voters{Voters: []Voter{voter}})
+		head = append(head, &metadata.KRaftVersion{KRaftVersion: k.KRaftVersion},
+			&metadata.Voters{Voters: []Voter{voter}})
 	}
 	if err := writeSnapshot(fsys, k.Dir, pos.snapshotID(), pos.Timestamp, slices.Values(values), head...); err != nil {
 		return err

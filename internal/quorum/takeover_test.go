@@ -61,10 +61,12 @@ func TestTakeOver(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)
 	k := inspect(t, fs)
-	if !slices.Equal(k.Voters, []int32{1}) || k.KRaftVersion != 0 || k.Torn != "" || k.Returned || len(k.Problems(kafkaIdentity())) != 0 {
+	if !slices.Equal(k.Voters, []int32{1}) || k.KRaftVersion != 0 || k.Torn != "" || k.Returned ||
+		len(k.Problems(kafkaIdentity())) != 0 {
 		t.Fatalf("%+v, %v", k, k.Problems(kafkaIdentity()))
 	}
-	if k.Image.ACLs().Len() != 1 || k.Image.ScramCredentials().Len() != 1 || k.Image.Feature("group.version") != 1 || k.Epoch != 1 || k.QuorumEpoch != 1 {
+	if k.Image.ACLs().Len() != 1 || k.Image.ScramCredentials().Len() != 1 || k.Image.Feature("group.version") != 1 ||
+		k.Epoch != 1 || k.QuorumEpoch != 1 {
 		t.Fatalf("%+v", k)
 	}
 	before, _ := vfs.ReadFile(fs, filepath.Join(testDir, "00000000000000000000.log"))
@@ -210,7 +212,9 @@ func TestTakeOverAfterReturn(t *testing.T) {
 	for at := 0; at < len(data); at += record.Batch(data[at:]).Length() {
 		end = record.Batch(data[at:]).NextOffset()
 	}
-	led := controlBatch(end, was+1, 1, &metadata.LeaderChange{LeaderID: 1, Voters: []metadata.Voter{{VoterID: 1}}, GrantingVoters: []metadata.Voter{{VoterID: 1}}})
+	led := controlBatch(end, was+1, 1, &metadata.LeaderChange{
+		LeaderID: 1, Voters: []metadata.Voter{{VoterID: 1}}, GrantingVoters: []metadata.Voter{{VoterID: 1}},
+	})
 	if err := vfs.WriteFileAtomic(fs, name, append(data, led...)); err != nil {
 		t.Fatal(err)
 	}
@@ -231,7 +235,9 @@ func TestTakeOverAfterReturn(t *testing.T) {
 	if k := inspect(t, byEpochs); !k.Returned || k.EndOffset != end+1 {
 		t.Fatalf("%+v", k)
 	}
-	if err := writeQuorumState(fs, testDir, metadata.QuorumState{LeaderID: 1, LeaderEpoch: was + 1, VotedID: 1, CurrentVoters: []int32{1}}); err != nil {
+	if err := writeQuorumState(fs, testDir, metadata.QuorumState{
+		LeaderID: 1, LeaderEpoch: was + 1, VotedID: 1, CurrentVoters: []int32{1},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	k := inspect(t, fs)
@@ -276,14 +282,16 @@ func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 	}
 	for _, id := range list {
 		head, err := snapshotHead(fs, filepath.Join(testDir, id.file()))
-		if err != nil || len(head) != 2 || head[0].(*metadata.KRaftVersion).KRaftVersion != 1 || head[1].(*metadata.Voters).Voters[0].VoterID != 1 {
+		if err != nil || len(head) != 2 || head[0].(*metadata.KRaftVersion).KRaftVersion != 1 ||
+			head[1].(*metadata.Voters).Voters[0].VoterID != 1 {
 			t.Errorf("%s: %v %v", id, head, err)
 		}
 	}
 
 	k.Voters = []int32{1, 2, 3}
 	k.VoterSet[0].VoterDirectoryID = kafka.UUID{1: 9}
-	if found := k.Problems(kafkaIdentity()); len(found) != 2 || !strings.Contains(found[0], "1, 2, 3") || !strings.Contains(found[1], "directory id") {
+	if found := k.Problems(kafkaIdentity()); len(found) != 2 || !strings.Contains(found[0], "1, 2, 3") ||
+		!strings.Contains(found[1], "directory id") {
 		t.Errorf("%q", found)
 	}
 }
@@ -293,7 +301,10 @@ func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)
-	for _, name := range []string{"00000000000000000000.log", "00000000000000000064-0000000001.checkpoint", "leader-epoch-checkpoint", "quorum-state"} {
+	for _, name := range []string{
+		"00000000000000000000.log", "00000000000000000064-0000000001.checkpoint", "leader-epoch-checkpoint",
+		"quorum-state",
+	} {
 		if err := fs.Remove(filepath.Join(testDir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Fatal(err)
 		}
@@ -326,7 +337,10 @@ func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 			}
 		}
 	}
-	for _, name := range []string{"00000000000000000000.log", "00000000000000000064-0000000001.checkpoint", "leader-epoch-checkpoint", "quorum-state"} {
+	for _, name := range []string{
+		"00000000000000000000.log", "00000000000000000064-0000000001.checkpoint", "leader-epoch-checkpoint",
+		"quorum-state",
+	} {
 		_ = forming.Remove(filepath.Join(testDir, name))
 	}
 	if err := MarkForming(forming, metaDir); err != nil {

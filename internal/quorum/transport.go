@@ -32,7 +32,9 @@ func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	// Admit a leader or candidate that addresses this voter's raft ID: it may have been added while this voter was
 	// down. This is safe because Reach prevents other quorums from adding this voter, only known voters' votes count,
 	// and a wiped node never campaigns.
-	leadsOrStands := slices.ContainsFunc(messages, func(m *pb.Message) bool { return m.GetTo() == c.node.id && !raft.IsResponseMsg(m.GetType()) })
+	leadsOrStands := slices.ContainsFunc(messages, func(m *pb.Message) bool {
+		return m.GetTo() == c.node.id && !raft.IsResponseMsg(m.GetType())
+	})
 	if (len(voters) == 0 || leadsOrStands) && peer.ClusterID == c.o.Identity.ClusterID {
 		return nil
 	}
@@ -55,7 +57,8 @@ func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 	for _, m := range messages {
 		if m.GetFrom() != from || m.GetTo() != c.node.id {
 			// Expected after this node's disk was wiped. The sender learns the new identity from the response.
-			c.log.Debug("dropping raft message: sender or recipient mismatch", "peer", peer.String(), "type", m.GetType().String())
+			c.log.Debug("dropping raft message: sender or recipient mismatch", "peer", peer.String(),
+				"type", m.GetType().String())
 			continue
 		}
 		if err := c.node.step(m); err != nil {
@@ -113,7 +116,8 @@ func (c *Core) VoterGone(v Voter) error {
 	if c.node.leader != raftIDOf(v) {
 		return nil
 	}
-	c.log.Info("metadata quorum leader is down; scheduling an election", "leader", v.VoterID, "epoch", c.node.term, "cause", "connection closed and reconnect refused")
+	c.log.Info("metadata quorum leader is down; scheduling an election", "leader", v.VoterID, "epoch", c.node.term,
+		"cause", "connection closed and reconnect refused")
 	c.scheduleCampaign()
 	return c.node.forgetLeader()
 }

@@ -84,7 +84,8 @@ func (v *logVerifier) state() (*state, error) {
 func (v *logVerifier) fits(st *state) {
 	switch {
 	case v.next >= 0 && v.next < st.snapshot.EndOffset && st.commit > st.snapshot.Index:
-		v.found(stateFileName, st.snapshot.EndOffset, "the log ends at %d, below the newest snapshot, and index %d was committed", v.next, st.commit)
+		v.found(stateFileName, st.snapshot.EndOffset,
+			"the log ends at %d, below the newest snapshot, and index %d was committed", v.next, st.commit)
 	case v.epoch > int32(st.term):
 		v.found(stateFileName, -1, "it is of epoch %d, the log of %d", st.term, v.epoch)
 	case st.snapshot.EndOffset > 0 && !slices.Contains(v.snapshots, st.snapshot.snapshotID()):
@@ -174,7 +175,8 @@ func (v *logVerifier) replay(b record.Batch) {
 
 // checkSnapshot compares a snapshot with the replayed image, or adopts it if there is no valid image.
 func (v *logVerifier) checkSnapshot(id SnapshotID) error {
-	img, err := readImage(v.fs, filepath.Join(v.dir, id.file()), position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
+	img, err := readImage(v.fs, filepath.Join(v.dir, id.file()),
+		position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
 	var broken *SnapshotError
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -207,7 +209,8 @@ func (v *logVerifier) checkSnapshot(id SnapshotID) error {
 		return nil
 	}
 	if !slices.EqualFunc(want, got, slices.Equal[[]byte]) {
-		v.found(id.file(), id.EndOffset, "it holds %d records, the log up to there comes to %d others", len(got), len(want))
+		v.found(id.file(), id.EndOffset, "it holds %d records, the log up to there comes to %d others", len(got),
+			len(want))
 	}
 	return nil
 }
@@ -234,7 +237,8 @@ func ParseState(data []byte) (ShownState, error) {
 		return ShownState{}, err
 	}
 	shown := ShownState{
-		ClusterID: st.self.ClusterID, NodeID: st.self.NodeID, DirectoryID: st.self.DirectoryID.String(), Term: st.term, Commit: st.commit,
+		ClusterID: st.self.ClusterID, NodeID: st.self.NodeID, DirectoryID: st.self.DirectoryID.String(), Term: st.term,
+		Commit:   st.commit,
 		LogStart: st.base, Snapshot: st.snapshot, Reset: st.reset,
 	}
 	if st.vote != 0 {

@@ -139,7 +139,8 @@ func (q *simQuorum) report(m *pb.Message, what raft.SnapshotStatus) {
 // snapshot takes a snapshot at the voter's applied position.
 func (q *simQuorum) snapshot(v *simVoter) error {
 	n := v.node
-	if err := writeSnapshot(v.disk, testDir, n.applied.snapshotID(), n.applied.Timestamp, func(func([]byte) bool) {}); err != nil {
+	if err := writeSnapshot(v.disk, testDir, n.applied.snapshotID(), n.applied.Timestamp,
+		func(func([]byte) bool) {}); err != nil {
 		return err
 	}
 	return n.store.snapshotTaken(n.applied, n.membership, n.voters)
@@ -181,7 +182,8 @@ func (q *simQuorum) settled() bool {
 		if n.leading() {
 			leaders++
 		}
-		if n.term != first.term || n.leader == 0 || n.applied != first.applied || n.applied.Index != n.store.runs.lastIndex() || n.applied.Index < q.highest {
+		if n.term != first.term || n.leader == 0 || n.applied != first.applied ||
+			n.applied.Index != n.store.runs.lastIndex() || n.applied.Index < q.highest {
 			return false
 		}
 	}
@@ -263,7 +265,9 @@ func TestRaftMappingPropertyOfSeveralVoters(t *testing.T) {
 				q.t = t
 				v := q.voter(t)
 				c := &pb.ConfChangeV2{Context: encodeVoters(testVoters(1, 2, 3))}
-				kind := rapid.SampledFrom([]pb.ConfChangeType{pb.ConfChangeAddLearnerNode, pb.ConfChangeRemoveNode}).Draw(t, "change")
+				kind := rapid.SampledFrom([]pb.ConfChangeType{
+					pb.ConfChangeAddLearnerNode, pb.ConfChangeRemoveNode,
+				}).Draw(t, "change")
 				for _, learner := range []uint64{101, 102}[:rapid.IntRange(0, 2).Draw(t, "learners")] {
 					c.Changes = append(c.Changes, &pb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(learner)})
 				}
@@ -293,7 +297,8 @@ func TestRaftMappingPropertyOfSeveralVoters(t *testing.T) {
 			"fail a disk": func(t *rapid.T) {
 				q.t = t
 				q.voter(t).disk.Add(vfs.Rule{
-					Kind: vfs.OpAny, Skip: rapid.IntRange(0, 6).Draw(t, "skip"), Count: -1, Err: errPulled, Short: rapid.IntRange(0, 80).Draw(t, "short"),
+					Kind: vfs.OpAny, Skip: rapid.IntRange(0, 6).Draw(t, "skip"), Count: -1, Err: errPulled,
+					Short: rapid.IntRange(0, 80).Draw(t, "short"),
 				})
 			},
 		})
@@ -314,8 +319,10 @@ func TestRaftMappingPropertyOfSeveralVoters(t *testing.T) {
 					rt.Fatal(err)
 				}
 			}
-			if !slices.Equal(v.node.membership.GetVoters(), q.voters[0].node.membership.GetVoters()) || !slices.Equal(v.node.membership.GetLearners(), q.voters[0].node.membership.GetLearners()) {
-				rt.Fatalf("voter %d believes in members %v, voter 1 in %v", v.self.VoterID, v.node.membership, q.voters[0].node.membership)
+			if !slices.Equal(v.node.membership.GetVoters(), q.voters[0].node.membership.GetVoters()) ||
+				!slices.Equal(v.node.membership.GetLearners(), q.voters[0].node.membership.GetLearners()) {
+				rt.Fatalf("voter %d believes in members %v, voter 1 in %v", v.self.VoterID, v.node.membership,
+					q.voters[0].node.membership)
 			}
 		}
 	})
@@ -355,13 +362,17 @@ func TestStateIsDurableBeforeSend(t *testing.T) {
 				}
 			}
 		},
-		restored: func(position) error { return nil }, stateChanged: func() {}, applied: func(committed) error { return nil },
+		restored: func(position) error { return nil }, stateChanged: func() {},
+		applied: func(committed) error { return nil },
 	}
 	from, to := raftIDOf(other), n.id
 	for _, m := range []*pb.Message{
 		{Type: pb.MsgVote.Enum(), Term: new(uint64(3)), LogTerm: new(uint64(0)), Index: new(uint64(1))},
-		{Type: pb.MsgApp.Enum(), Term: new(uint64(3)), LogTerm: new(uint64(0)), Index: new(uint64(1)), Commit: new(uint64(1)),
-			Entries: []*pb.Entry{{Index: new(uint64(2)), Term: new(uint64(3))}, {Index: new(uint64(3)), Term: new(uint64(3))}}},
+		{Type: pb.MsgApp.Enum(), Term: new(uint64(3)), LogTerm: new(uint64(0)), Index: new(uint64(1)),
+			Commit: new(uint64(1)),
+			Entries: []*pb.Entry{
+				{Index: new(uint64(2)), Term: new(uint64(3))}, {Index: new(uint64(3)), Term: new(uint64(3))},
+			}},
 		{Type: pb.MsgHeartbeat.Enum(), Term: new(uint64(4)), Commit: new(uint64(1))},
 	} {
 		m.From, m.To = new(from), new(to)
@@ -391,7 +402,10 @@ func TestRestartedVoterIsAtMostOneChangeBehind(t *testing.T) {
 		for i := range changes {
 			added := testVoter(4 + i)
 			voters = append(voters, added)
-			c := &pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(raftIDOf(added))}}, Context: encodeVoters(voters)}
+			c := &pb.ConfChangeV2{
+				Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(raftIDOf(added))}},
+				Context: encodeVoters(voters),
+			}
 			index := uint64(len(entries)) + 2
 			entries = append(entries,
 				&pb.Entry{Index: new(index), Term: term, Type: pb.EntryConfChangeV2.Enum(), Data: marshal(t, c)},
@@ -407,7 +421,9 @@ func TestRestartedVoterIsAtMostOneChangeBehind(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := n.drain(readyHandlers{stateChanged: func() {}, applied: func(committed) error { return nil }}); err != nil {
+		if err := n.drain(readyHandlers{
+			stateChanged: func() {}, applied: func(committed) error { return nil },
+		}); err != nil {
 			t.Fatal(err)
 		}
 		if got, want := len(n.membership.GetVoters()), len(voters)-1; got != want {

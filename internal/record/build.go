@@ -109,7 +109,8 @@ func (b *Builder) Append(timestamp int64, key, value []byte, headers []Header) e
 // AppendAt is like Append with an explicit offset delta, to leave gaps. It panics unless deltas increase.
 func (b *Builder) AppendAt(offsetDelta int32, timestamp int64, key, value []byte, headers []Header) error {
 	if b.done || offsetDelta <= b.h.lastOffsetDelta {
-		panic(fmt.Sprintf("record: append at offset delta %d after %d, batch done: %t", offsetDelta, b.h.lastOffsetDelta, b.done))
+		panic(fmt.Sprintf("record: append at offset delta %d after %d, batch done: %t", offsetDelta,
+			b.h.lastOffsetDelta, b.done))
 	}
 	base := b.h.baseTimestamp
 	if b.h.count == 0 && b.opts.DeleteHorizon == nil {

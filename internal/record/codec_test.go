@@ -75,7 +75,8 @@ func corpus() [][]byte {
 // Every codec round-trips at every level, and third-party decoders accept the output.
 func TestRoundTripEveryLevel(t *testing.T) {
 	t.Parallel()
-	levels := map[Codec][]int{Gzip: {DefaultLevel, -1, 1, 6, 9}, Snappy: {DefaultLevel}, LZ4: {DefaultLevel, 1, 9, 12, 17},
+	levels := map[Codec][]int{Gzip: {DefaultLevel, -1, 1, 6, 9}, Snappy: {DefaultLevel},
+		LZ4:  {DefaultLevel, 1, 9, 12, 17},
 		Zstd: {DefaultLevel, -131072, -5, 1, 3, 9, 22}}
 	zd, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1))
 	if err != nil {
@@ -137,8 +138,10 @@ func TestB039_snappy_framings(t *testing.T) {
 	}
 	// S2's repeat-offset extension is rejected, since other snappy decoders cannot read it.
 	for _, bad := range []string{"", "05", "ffffffffff01", "0a 04 6161 0101 0100", "08 04 6161 1503", "0600 61 0500",
-		"82534e4150505900 00000000 00000001 00000003 01 00 61", "82534e4150505900 00000001", "82534e4150505900 00000001 00000001 000000",
-		"82534e4150505900 00000001 00000001 00000004 01 00 61", "82534e4150505900 00000001 00000001 ffffffff 01 00 61"} {
+		"82534e4150505900 00000000 00000001 00000003 01 00 61", "82534e4150505900 00000001",
+		"82534e4150505900 00000001 00000001 000000",
+		"82534e4150505900 00000001 00000001 00000004 01 00 61",
+		"82534e4150505900 00000001 00000001 ffffffff 01 00 61"} {
 		if got, err := decompressed(Snappy, unhex(t, bad)); err == nil {
 			t.Errorf("%s decoded to %x", bad, got)
 		}
@@ -221,7 +224,8 @@ func TestB133_third_party_lz4(t *testing.T) {
 			for _, data := range corpus()[25:] { // the larger ones
 				var buf bytes.Buffer
 				w := lz4.NewWriter(&buf)
-				if err := w.Apply(lz4.BlockSizeOption(size), lz4.BlockChecksumOption(sums), lz4.ChecksumOption(sums), lz4.ConcurrencyOption(1)); err != nil {
+				if err := w.Apply(lz4.BlockSizeOption(size), lz4.BlockChecksumOption(sums), lz4.ChecksumOption(sums),
+					lz4.ConcurrencyOption(1)); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := w.Write(data); err != nil {
@@ -257,7 +261,8 @@ func TestS017_gzip_members(t *testing.T) {
 			wantCode(t, codec.String()+" cut", withPayload(t, codec, 2, whole[:n]), topic(), 87)
 		}
 		wantCode(t, codec.String()+" trailing", withPayload(t, codec, 2, append(whole, 0x55)), topic(), 87)
-		wantCode(t, codec.String()+" noise", withPayload(t, codec, 2, []byte("these are not compressed records")), topic(), 87)
+		wantCode(t, codec.String()+" noise", withPayload(t, codec, 2, []byte("these are not compressed records")),
+			topic(), 87)
 	}
 	for at := 1; at <= 8; at++ {
 		sum := compressed(t, Gzip, a)
@@ -479,7 +484,8 @@ func TestStamps(t *testing.T) {
 	if got, err := stamps(example(t, exampleG)); err != nil || len(got) != 0 {
 		t.Error(got, err)
 	}
-	if got, err := stamps(edit(example(t, exampleA), func(b Batch) { set32(b, atCount, 3) })); code(err) != 87 || len(got) != 2 {
+	if got, err := stamps(edit(example(t, exampleA), func(b Batch) { set32(b, atCount, 3) })); code(err) != 87 ||
+		len(got) != 2 {
 		t.Error(got, err)
 	}
 	large := bomb(t, Zstd, 64<<20, 64<<20-5)

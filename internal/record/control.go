@@ -18,7 +18,9 @@ const (
 	KRaftVoters    ControlType = 6
 )
 
-var controlNames = [...]string{"ABORT", "COMMIT", "LEADER_CHANGE", "SNAPSHOT_HEADER", "SNAPSHOT_FOOTER", "KRAFT_VERSION", "KRAFT_VOTERS"}
+var controlNames = [...]string{
+	"ABORT", "COMMIT", "LEADER_CHANGE", "SNAPSHOT_HEADER", "SNAPSHOT_FOOTER", "KRAFT_VERSION", "KRAFT_VOTERS",
+}
 
 // Known reports whether t is a defined type. Control records of unknown types are stored but ignored.
 func (t ControlType) Known() bool { return t >= Abort && t <= KRaftVoters }

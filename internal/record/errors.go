@@ -69,7 +69,8 @@ type TooLargeError struct {
 
 func (e *TooLargeError) Error() string {
 	if e.Rebuilt {
-		return fmt.Sprintf("batch needs more than max.message.bytes %d once rebuilt for the topic's compression.type", e.Max)
+		return fmt.Sprintf("batch needs more than max.message.bytes %d once rebuilt for the topic's compression.type",
+			e.Max)
 	}
 	return fmt.Sprintf("batch of %d bytes exceeds max.message.bytes %d", e.Size, e.Max)
 }

@@ -82,7 +82,10 @@ func FuzzRecords(f *testing.F) {
 		}
 		b := withPayload(t, Codec(codec&codecMask), count, payload)
 		sent := b.Clone()
-		opts := ValidateOptions{Now: ts0, BeforeMaxMs: math.MaxInt64, AfterMaxMs: math.MaxInt64, MaxMessageBytes: 4 << 20, MaxDecompressed: fuzzLimit}
+		opts := ValidateOptions{
+			Now: ts0, BeforeMaxMs: math.MaxInt64, AfterMaxMs: math.MaxInt64, MaxMessageBytes: 4 << 20,
+			MaxDecompressed: fuzzLimit,
+		}
 		info, err := ValidateForAppend(b, opts)
 		records, walkErr := collect(sent, Limits{MaxDecompressed: fuzzLimit})
 		if c := code(err); c != 0 && c != 87 && c != 32 {
@@ -205,7 +208,8 @@ func FuzzSplitProduce(f *testing.F) {
 		info, err := ValidateForAppend(b, opts)
 		switch code(err) {
 		case 0:
-			if info.Batch.VerifyCRC() != nil || info.Count != info.Batch.Count() || info.Count != info.LastOffsetDelta+1 ||
+			if info.Batch.VerifyCRC() != nil || info.Count != info.Batch.Count() ||
+				info.Count != info.LastOffsetDelta+1 ||
 				info.MaxTimestamp != info.Batch.MaxTimestamp() || info.OffsetDeltaOfMaxTimestamp >= info.Count {
 				t.Fatalf("%+v", info)
 			}

@@ -115,11 +115,13 @@ func TestExampleA(t *testing.T) {
 	}
 	if b.Length() != 83 || b.Count() != 2 || b.LastOffsetDelta() != 1 || b.BaseTimestamp() != ts0 ||
 		b.MaxTimestamp() != ts0+5 || b.PartitionLeaderEpoch() != -1 || b.HasProducerID() || b.LastSequence() != -1 ||
-		b.Codec() != None || b.TimestampType() != CreateTime || b.IsControl() || b.IsTransactional() || b.CRC() != 0x6702d0b7 {
+		b.Codec() != None || b.TimestampType() != CreateTime || b.IsControl() || b.IsTransactional() ||
+		b.CRC() != 0x6702d0b7 {
 		t.Fatalf("header misread: %x", b)
 	}
 	rs := mustRecords(t, b)
-	if len(rs) != 2 || string(rs[1].Key) != "k2" || string(rs[1].Value) != "v2" || b.TimestampOf(rs[1]) != ts0+5 || b.OffsetOf(rs[1]) != 1 {
+	if len(rs) != 2 || string(rs[1].Key) != "k2" || string(rs[1].Value) != "v2" || b.TimestampOf(rs[1]) != ts0+5 ||
+		b.OffsetOf(rs[1]) != 1 {
 		t.Fatalf("records %+v", rs)
 	}
 }
@@ -193,7 +195,9 @@ func TestExamplesDES(t *testing.T) {
 		if codec != Gzip {
 			wantBytes(t, b, want)
 		}
-		back, err := ValidateForAppend(b, ValidateOptions{Now: ts0, BeforeMaxMs: 1e15, AfterMaxMs: 1e15, MaxMessageBytes: -1, Convert: true})
+		back, err := ValidateForAppend(b, ValidateOptions{
+			Now: ts0, BeforeMaxMs: 1e15, AfterMaxMs: 1e15, MaxMessageBytes: -1, Convert: true,
+		})
 		if err != nil {
 			t.Fatal(codec, err)
 		}
@@ -251,7 +255,9 @@ func TestVarint(t *testing.T) {
 			t.Errorf("%s cut short is read", enc)
 		}
 	}
-	for v, enc := range map[int64]string{1<<63 - 1: "feffffffffffffffff01", -1 << 63: "ffffffffffffffffff01", -86400000: "ffefb252"} {
+	for v, enc := range map[int64]string{
+		1<<63 - 1: "feffffffffffffffff01", -1 << 63: "ffffffffffffffffff01", -86400000: "ffefb252",
+	} {
 		b := unhex(t, enc)
 		wantBytes(t, appendVarlong(nil, v), b)
 		if got, n := varlong(b); got != v || n != len(b) {
@@ -278,7 +284,8 @@ func TestLengthAndEmpty(t *testing.T) {
 	}
 	for _, codec := range allCodecs {
 		b := NewBuilder(BuilderOptions{Codec: codec, Level: 1}).Bytes()
-		if len(b) != HeaderSize || b.Codec() != None || b.Count() != 0 || b.LastOffsetDelta() != 0 || b.VerifyCRC() != nil {
+		if len(b) != HeaderSize || b.Codec() != None || b.Count() != 0 || b.LastOffsetDelta() != 0 ||
+			b.VerifyCRC() != nil {
 			t.Errorf("%v: %x", codec, []byte(b))
 		}
 	}
@@ -287,7 +294,9 @@ func TestLengthAndEmpty(t *testing.T) {
 // Sequence numbers wrap between math.MaxInt32 and 0 in both directions.
 func TestSequenceWraps(t *testing.T) {
 	t.Parallel()
-	for _, v := range []struct{ seq, n, want int32 }{{2147483646, 3, 1}, {2147483647, 1, 0}, {0, 5, 5}, {2147483646, 1, 2147483647}} {
+	for _, v := range []struct{ seq, n, want int32 }{
+		{2147483646, 3, 1}, {2147483647, 1, 0}, {0, 5, 5}, {2147483646, 1, 2147483647},
+	} {
 		if got := IncrementSequence(v.seq, v.n); got != v.want {
 			t.Errorf("%d+%d = %d", v.seq, v.n, got)
 		}

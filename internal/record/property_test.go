@@ -17,7 +17,8 @@ func drawField(t *rapid.T, label string) []byte {
 	case 1:
 		return []byte{}
 	case 2:
-		return bytes.Repeat([]byte{byte(rapid.IntRange(0, 255).Draw(t, label+" byte"))}, rapid.IntRange(60, 70000).Draw(t, label+" size"))
+		return bytes.Repeat([]byte{byte(rapid.IntRange(0, 255).Draw(t, label+" byte"))},
+			rapid.IntRange(60, 70000).Draw(t, label+" size"))
 	default:
 		return rapid.SliceOfN(rapid.Byte(), 1, 200).Draw(t, label)
 	}
@@ -27,13 +28,16 @@ func drawRecords(t *rapid.T) []*Record {
 	var out []*Record
 	for i := range rapid.IntRange(1, 20).Draw(t, "records") {
 		r := &Record{
-			TimestampDelta: rapid.OneOf(rapid.Int64Range(ts0-1000, ts0+1000), rapid.Int64Range(-1, math.MaxInt64)).Draw(t, "timestamp"),
-			OffsetDelta:    int32(i),
-			Key:            drawField(t, "key"),
-			Value:          drawField(t, "value"),
+			TimestampDelta: rapid.OneOf(rapid.Int64Range(ts0-1000, ts0+1000),
+				rapid.Int64Range(-1, math.MaxInt64)).Draw(t, "timestamp"),
+			OffsetDelta: int32(i),
+			Key:         drawField(t, "key"),
+			Value:       drawField(t, "value"),
 		}
 		for range rapid.IntRange(0, 3).Draw(t, "headers") {
-			r.Headers = append(r.Headers, Header{Key: rapid.SliceOf(rapid.Byte()).Draw(t, "header"), Value: drawField(t, "header value")})
+			r.Headers = append(r.Headers, Header{
+				Key: rapid.SliceOf(rapid.Byte()).Draw(t, "header"), Value: drawField(t, "header value"),
+			})
 		}
 		out = append(out, r)
 	}
@@ -50,7 +54,8 @@ func TestPropertyBuildIterateConvert(t *testing.T) {
 		to := rapid.SampledFrom(allCodecs).Draw(t, "to")
 		opts := BuilderOptions{Codec: codec, Transactional: rapid.Bool().Draw(t, "transactional")}
 		if rapid.Bool().Draw(t, "idempotent") {
-			opts.Producer = &Producer{ID: rapid.Int64Range(0, math.MaxInt64).Draw(t, "pid"), Epoch: rapid.Int16Min(0).Draw(t, "epoch"),
+			opts.Producer = &Producer{ID: rapid.Int64Range(0, math.MaxInt64).Draw(t, "pid"),
+				Epoch:        rapid.Int16Min(0).Draw(t, "epoch"),
 				BaseSequence: rapid.Int32Min(0).Draw(t, "sequence")}
 		}
 		bld := NewBuilder(opts)

@@ -56,7 +56,8 @@ func TestFastPathAgreesWithSlowPath(t *testing.T) {
 		if ok != (reason == "") {
 			t.Fatalf("quick: %v, careful: %q, of % x", ok, reason, b)
 		}
-		if ok && (quick.r != careful.r || gotNull != wantNull || got.timestampDelta != want.timestampDelta || got.offsetDelta != want.offsetDelta) {
+		if ok && (quick.r != careful.r || gotNull != wantNull || got.timestampDelta != want.timestampDelta ||
+			got.offsetDelta != want.offsetDelta) {
 			t.Fatalf("quick: %+v at %d, careful: %+v at %d, of % x", got, quick.r, want, careful.r, b)
 		}
 		if !ok && quick.r != 0 {

@@ -96,7 +96,8 @@ func (b Batch) Keys() iter.Seq2[KeyedRecord, error] {
 				buffer = key
 			}
 			tombstone, reason := s.skipValueAndHeaders(head.left)
-			return reason, reason == "" && yield(KeyedRecord{b.BaseOffset() + int64(head.offsetDelta), key, tombstone}, nil)
+			return reason, reason == "" &&
+				yield(KeyedRecord{b.BaseOffset() + int64(head.offsetDelta), key, tombstone}, nil)
 		})
 		if err != nil {
 			yield(KeyedRecord{}, err)

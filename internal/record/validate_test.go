@@ -120,7 +120,8 @@ func TestS001_stored_as_sent(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "A", example(t, exampleA), topic(), 0)
 	wantBytes(t, info.Batch, example(t, exampleA))
-	if info.Rebuilt || info.Count != 2 || info.LastOffsetDelta != 1 || info.MaxTimestamp != ts0+5 || info.OffsetDeltaOfMaxTimestamp != 1 {
+	if info.Rebuilt || info.Count != 2 || info.LastOffsetDelta != 1 || info.MaxTimestamp != ts0+5 ||
+		info.OffsetDeltaOfMaxTimestamp != 1 {
 		t.Errorf("%+v", info)
 	}
 }
@@ -134,7 +135,8 @@ func TestS002_log_append_time(t *testing.T) {
 		sent := example(t, s)
 		info := wantCode(t, "LogAppendTime", sent, opts, 0)
 		b := info.Batch
-		if b.Attributes() != sent.Attributes()|8 || b.MaxTimestamp() != ts0+1000 || info.MaxTimestamp != ts0+1000 || info.OffsetDeltaOfMaxTimestamp != 0 {
+		if b.Attributes() != sent.Attributes()|8 || b.MaxTimestamp() != ts0+1000 || info.MaxTimestamp != ts0+1000 ||
+			info.OffsetDeltaOfMaxTimestamp != 0 {
 			t.Errorf("%+v", info)
 		}
 		wantBytes(t, b.Payload(), sent.Payload())
@@ -163,8 +165,10 @@ func TestS002_log_append_time_of_a_rebuilt_batch(t *testing.T) {
 			opts.Convert, opts.Codec, opts.Level = true, codec, 1
 			info := wantCode(t, "rebuilt", sent, opts, 0)
 			b := info.Batch
-			if !info.Rebuilt || b.Codec() != codec || b.TimestampType() != LogAppendTime || b.MaxTimestamp() != ts0+1000 {
-				t.Errorf("%v: rebuilt %t, attributes %04x, max timestamp %d", codec, info.Rebuilt, b.Attributes(), b.MaxTimestamp())
+			if !info.Rebuilt || b.Codec() != codec || b.TimestampType() != LogAppendTime ||
+				b.MaxTimestamp() != ts0+1000 {
+				t.Errorf("%v: rebuilt %t, attributes %04x, max timestamp %d", codec, info.Rebuilt, b.Attributes(),
+					b.MaxTimestamp())
 			}
 			for _, r := range mustRecords(t, b) {
 				if b.TimestampOf(r) != ts0+1000 {
@@ -252,15 +256,21 @@ func TestS006_counts(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
 	for name, change := range map[string]func(Batch){
-		"last delta 2 of 2":        func(b Batch) { set32(b, atLastOffsetDelta, 2) },
-		"count 0":                  func(b Batch) { set32(b, atCount, 0) },
-		"count 0 and delta -1":     func(b Batch) { set32(b, atCount, 0); set32(b, atLastOffsetDelta, -1) },
-		"count -1":                 func(b Batch) { set32(b, atCount, -1) },
-		"delta -1":                 func(b Batch) { set32(b, atLastOffsetDelta, -1) },
-		"count 3 of 2":             func(b Batch) { set32(b, atCount, 3); set32(b, atLastOffsetDelta, 2) },
-		"count 1 of 2":             func(b Batch) { set32(b, atCount, 1); set32(b, atLastOffsetDelta, 0) },
-		"count max":                func(b Batch) { set32(b, atCount, math.MaxInt32); set32(b, atLastOffsetDelta, math.MaxInt32-1) },
-		"count min delta max":      func(b Batch) { set32(b, atCount, math.MinInt32); set32(b, atLastOffsetDelta, math.MaxInt32) },
+		"last delta 2 of 2":    func(b Batch) { set32(b, atLastOffsetDelta, 2) },
+		"count 0":              func(b Batch) { set32(b, atCount, 0) },
+		"count 0 and delta -1": func(b Batch) { set32(b, atCount, 0); set32(b, atLastOffsetDelta, -1) },
+		"count -1":             func(b Batch) { set32(b, atCount, -1) },
+		"delta -1":             func(b Batch) { set32(b, atLastOffsetDelta, -1) },
+		"count 3 of 2":         func(b Batch) { set32(b, atCount, 3); set32(b, atLastOffsetDelta, 2) },
+		"count 1 of 2":         func(b Batch) { set32(b, atCount, 1); set32(b, atLastOffsetDelta, 0) },
+		"count max": func(b Batch) {
+			set32(b, atCount, math.MaxInt32)
+			set32(b, atLastOffsetDelta, math.MaxInt32-1)
+		},
+		"count min delta max": func(b Batch) {
+			set32(b, atCount, math.MinInt32)
+			set32(b, atLastOffsetDelta, math.MaxInt32)
+		},
 		"second offset delta 2":    func(b Batch) { b[75] = 4 },
 		"second offset delta 0":    func(b Batch) { b[75] = 0 },
 		"record length past end":   func(b Batch) { b[72] = 0x7e },
@@ -508,7 +518,8 @@ func TestS018_conversion(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	info = wantCode(t, "C to gzip", example(t, exampleC), opts, 0)
-	if b := info.Batch; b.ProducerID() != 4000 || b.ProducerEpoch() != 5 || b.BaseSequence() != 0 || b.PartitionLeaderEpoch() != -1 {
+	if b := info.Batch; b.ProducerID() != 4000 || b.ProducerEpoch() != 5 || b.BaseSequence() != 0 ||
+		b.PartitionLeaderEpoch() != -1 {
 		t.Errorf("%x", b)
 	}
 	opts.Level = 1
@@ -517,16 +528,20 @@ func TestS018_conversion(t *testing.T) {
 	}
 	for _, from := range allCodecs {
 		for _, to := range allCodecs {
-			bld := NewBuilder(BuilderOptions{Codec: from, Transactional: true, Producer: &Producer{ID: 9, Epoch: 1, BaseSequence: 7}})
+			bld := NewBuilder(BuilderOptions{
+				Codec: from, Transactional: true, Producer: &Producer{ID: 9, Epoch: 1, BaseSequence: 7},
+			})
 			for i := range int64(300) {
-				bld.Append(ts0+i%7, []byte("key"), bytes.Repeat([]byte{byte(i)}, int(i)*3), []Header{{[]byte("h"), nil}})
+				bld.Append(ts0+i%7, []byte("key"), bytes.Repeat([]byte{byte(i)}, int(i)*3),
+					[]Header{{[]byte("h"), nil}})
 			}
 			sent := bld.Bytes()
 			opts := topic()
 			opts.Convert, opts.Codec = true, to
 			info := wantCode(t, "conversion", sent, opts, 0)
 			b := info.Batch
-			if info.Rebuilt != (from != to) || b.Codec() != to || !b.IsTransactional() || b.ProducerID() != 9 || b.BaseSequence() != 7 {
+			if info.Rebuilt != (from != to) || b.Codec() != to || !b.IsTransactional() || b.ProducerID() != 9 ||
+				b.BaseSequence() != 7 {
 				t.Errorf("%v to %v: %+v", from, to, info)
 			}
 			if !reflect.DeepEqual(mustRecords(t, b), mustRecords(t, sent)) {
@@ -537,7 +552,8 @@ func TestS018_conversion(t *testing.T) {
 	// Conversion rebases timestamps on the first record.
 	shifted := edit(example(t, exampleA), func(b Batch) { set64(b, atBaseTimestamp, ts0-1); b[63] = 2; b[74] = 0x0c })
 	info = wantCode(t, "other base", shifted, opts, 0)
-	if info.Batch.BaseTimestamp() != ts0 || !reflect.DeepEqual(mustRecords(t, info.Batch), mustRecords(t, example(t, exampleA))) {
+	if info.Batch.BaseTimestamp() != ts0 ||
+		!reflect.DeepEqual(mustRecords(t, info.Batch), mustRecords(t, example(t, exampleA))) {
 		t.Errorf("%x", info.Batch)
 	}
 }

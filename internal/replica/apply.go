@@ -26,7 +26,9 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
 	m.image.Store(img)
-	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict { return m.classifyLog(img, tp, id) })
+	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict {
+		return m.classifyLog(img, tp, id)
+	})
 	for tp, why := range failed {
 		if t, ok := img.Topic(tp.Topic); ok {
 			if state, ok := t.Partition(tp.Partition); ok {
@@ -46,7 +48,8 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	switch {
 	case id == [16]byte{}:
 		v := log.Verdict{Reason: "no topic id"}
-		if state, found := img.Partition(tp.Topic, tp.Partition); found && slices.Contains(state.Replicas, m.o.BrokerID) {
+		if state, found := img.Partition(tp.Topic, tp.Partition); found &&
+			slices.Contains(state.Replicas, m.o.BrokerID) {
 			v.TopicID = t.ID
 		}
 		return v
@@ -123,7 +126,9 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 }
 
 // changedBy returns the partitions changed by delta and drops those of deleted topics.
-func (m *Manager) changedBy(img *metadata.Image, delta *metadata.Delta, changes *roleChangeLogger) (changed []assignment) {
+func (m *Manager) changedBy(
+	img *metadata.Image, delta *metadata.Delta, changes *roleChangeLogger,
+) (changed []assignment) {
 	for id, c := range delta.Topics {
 		if c.Removed {
 			m.dropTopic(id, changes)
@@ -186,7 +191,8 @@ func (m *Manager) dropMoved(changed []assignment, changes *roleChangeLogger) {
 		p := m.hosted(a)
 		if p != nil && !slices.Contains(a.state.Replicas, m.o.BrokerID) {
 			m.drop(p, &core.NotLeaderOrFollowerError{Topic: p.topic, Partition: p.id,
-				Current: core.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}}, "reassigned to other brokers", changes)
+				Current: core.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}},
+				"reassigned to other brokers", changes)
 		}
 	}
 }
@@ -229,14 +235,16 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	if p == nil || p.Err() != nil {
 		return
 	}
-	l := core.LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch,
-		Replicas: a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
+	l := core.LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch,
+		PartitionEpoch: a.state.PartitionEpoch,
+		Replicas:       a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
 	if l.Leader == m.o.BrokerID {
 		m.fetchers.forget(p)
 		was, is, changed, err := p.lead(l, now)
 		switch {
 		case err != nil:
-			m.o.Logger.Error("failed to become leader", "topic", p.topic, "partition", p.id, "leaderEpoch", l.LeaderEpoch, "error", err)
+			m.o.Logger.Error("failed to become leader", "topic", p.topic, "partition", p.id,
+				"leaderEpoch", l.LeaderEpoch, "error", err)
 			_ = p.failedIO(err)
 			m.reportLost(p.topicID, p.id)
 		case changed:
@@ -308,7 +316,9 @@ func (m *Manager) logDirFor(a assignment) (path string, missing error) {
 	if assigned == kafka.DirMigrating || !slices.Contains(countedOn, m.o.BrokerID) {
 		return "", nil
 	}
-	return "", &log.StorageError{Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: core.ErrDirectoryMissing}
+	return "", &log.StorageError{
+		Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: core.ErrDirectoryMissing,
+	}
 }
 
 // recordOpenFailure logs and stores the error of a log that failed to open. Requests for the partition return it.
@@ -320,13 +330,15 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 	m.mu.Unlock()
 	if log.IsFull(err) {
 		if !log.IsFull(before) {
-			m.o.Logger.Error("failed to open replica: disk is full; retrying", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+			m.o.Logger.Error("failed to open replica: disk is full; retrying", "topic", a.topic.Name,
+				"partition", a.state.ID, "error", err)
 		}
 		return
 	}
 	if errors.Is(err, core.ErrDirectoryMissing) {
 		if !errors.Is(before, core.ErrDirectoryMissing) {
-			m.o.Logger.Error("failed to open replica: restore its log directory or delete the topic", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+			m.o.Logger.Error("failed to open replica: restore its log directory or delete the topic",
+				"topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
 		return
 	}
@@ -494,8 +506,10 @@ func (m *Manager) proposeISR(p *Partition, change core.AlterPartition) {
 	if change.Joining < 0 {
 		what = "shrink"
 	}
-	m.o.Logger.Debug("ISR change proposed", "topic", p.topic, "partition", p.id, "change", what, "joining", change.Joining,
-		"leaving", change.Leaving, "from", p.Role().ISR, "leaderEpoch", change.LeaderEpoch, "partitionEpoch", change.PartitionEpoch)
+	m.o.Logger.Debug("ISR change proposed", "topic", p.topic, "partition", p.id, "change", what,
+		"joining", change.Joining,
+		"leaving", change.Leaving, "from", p.Role().ISR, "leaderEpoch", change.LeaderEpoch,
+		"partitionEpoch", change.PartitionEpoch)
 	m.sendISR(p, change)
 }
 

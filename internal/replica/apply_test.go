@@ -53,7 +53,8 @@ func TestE033_records_and_epochs_survive(t *testing.T) {
 			again(n)
 			n.elect("t", -1)
 			n.elect("t", 1)
-			got := n.list(-1, -1) + n.list(-2, -1) + n.list(13000, -1) + n.fetch(consume(5, -1, -1)) + n.fetch(consume(20, epochB, -1))
+			got := n.list(-1, -1) + n.list(-2, -1) + n.list(13000, -1) + n.fetch(consume(5, -1, -1)) +
+				n.fetch(consume(20, epochB, -1))
 			if want := "(20,-1,7)(4,-1,0)(12,13000,2)[0-9 e0][10-14 e2][15-19 e5]div(2,15)"; got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
 			}
@@ -79,7 +80,9 @@ func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 	d := metadata.NewDelta(n.img)
 	id := kafka.UUID{9}
 	for _, r := range []metadata.Record{&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)}} {
+		&metadata.PartitionRecord{
+			TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1),
+		}} {
 		if err := d.Replay(r, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -136,7 +139,8 @@ func TestRecordsWithoutTopicID(t *testing.T) {
 			}
 			n.restart()
 			var corrupt *log.CorruptError
-			if _, err := n.m.Partition("t", 0); !errors.As(err, &corrupt) || !strings.Contains(err.Error(), fmt.Sprintf("%q", good)) {
+			if _, err := n.m.Partition("t", 0); !errors.As(err, &corrupt) ||
+				!strings.Contains(err.Error(), fmt.Sprintf("%q", good)) {
 				t.Errorf("%v, want the bytes %q among the words", err, good)
 			}
 			if pos := n.partition("empty").Positions(); pos.End != 0 {
@@ -166,7 +170,9 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	for i, name := range []string{"stays", "comes"} {
 		id := topicID(name)
 		for _, r := range []metadata.Record{&metadata.TopicRecord{Name: name, TopicID: id},
-			&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)}} {
+			&metadata.PartitionRecord{
+				TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1),
+			}} {
 			if err := d.Replay(r, int64(i)); err != nil {
 				t.Fatal(err)
 			}
@@ -298,8 +304,8 @@ func TestAFailedSyncTakesTheDirectoryOffline(t *testing.T) {
 	})
 }
 
-// TestE072_a_full_disk_fails_only_the_write: a write to a full disk fails and is rolled back. The directory stays online and
-// readable, and writes resume once space is freed.
+// TestE072_a_full_disk_fails_only_the_write: a write to a full disk fails and is rolled back. The directory stays
+// online and readable, and writes resume once space is freed.
 func TestE072_a_full_disk_fails_only_the_write(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -327,8 +333,8 @@ func TestE072_a_full_disk_fails_only_the_write(t *testing.T) {
 	}
 }
 
-// TestCheckpointsAndRetentionRunPeriodically: the high watermark is checkpointed every 5 s, recovery points and log starts every
-// minute, and old segments go.
+// TestCheckpointsAndRetentionRunPeriodically: the high watermark is checkpointed every 5 s, recovery points and log
+// starts every minute, and old segments go.
 func TestCheckpointsAndRetentionRunPeriodically(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -366,14 +372,21 @@ func TestNewReplicaDirectoryIsReported(t *testing.T) {
 	})
 	id := topicID("t")
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []kafka.UUID{one}},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 1, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []kafka.UUID{kafka.DirUnassigned}})
+		&metadata.PartitionRecord{
+			TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1,
+			Directories: []kafka.UUID{one},
+		},
+		&metadata.PartitionRecord{
+			TopicID: id, PartitionID: 1, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1,
+			Directories: []kafka.UUID{kafka.DirUnassigned},
+		})
 	n.mustProduce("t", 5)
 	if r := <-reports; r != (told{1, one}) || len(reports) != 0 {
 		t.Errorf("%+v and %d more", r, len(reports))
 	}
 	d := n.m.DescribeLogDirs()
-	if len(d) != 1 || d[0].Total != 100 || d[0].Usable != 40 || len(d[0].Replicas) != 2 || d[0].Replicas[0].Size == 0 || d[0].Replicas[1].Size != 0 {
+	if len(d) != 1 || d[0].Total != 100 || d[0].Usable != 40 || len(d[0].Replicas) != 2 || d[0].Replicas[0].Size == 0 ||
+		d[0].Replicas[1].Size != 0 {
 		t.Errorf("%+v", d)
 	}
 }
@@ -394,7 +407,10 @@ func TestReplicaInOfflineDirectoryIsNotRecreated(t *testing.T) {
 	lived := metadata.NewPartitionChange(id, 0)
 	lived.Leader = 1
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)},
+		&metadata.PartitionRecord{
+			TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1,
+			Directories: make([]kafka.UUID, 1),
+		},
 		lived)
 	_, err := n.m.Partition("t", 0)
 	var storage *log.StorageError
@@ -453,9 +469,12 @@ func TestClosedManager(t *testing.T) {
 		t.Error("a partition was made after Close")
 	}
 	for what, err := range map[string]error{
-		"produce": n.produce("t", stamped(1, 0)).Err, "fetch": n.m.Fetch(t.Context(), consume(0, -1, -1)).Partitions[0].Err,
-		"list": n.m.ListOffsets(ListOffsetsRequest{Version: 1, Partitions: []ListOffsetsPartition{{Topic: "t", Timestamp: -1}}})[0].Err,
-		"err":  p.Err(),
+		"produce": n.produce("t", stamped(1, 0)).Err,
+		"fetch":   n.m.Fetch(t.Context(), consume(0, -1, -1)).Partitions[0].Err,
+		"list": n.m.ListOffsets(ListOffsetsRequest{
+			Version: 1, Partitions: []ListOffsetsPartition{{Topic: "t", Timestamp: -1}},
+		})[0].Err,
+		"err": p.Err(),
 	} {
 		if !errors.Is(err, core.ErrClosed) {
 			t.Errorf("%s: %v", what, err)
@@ -527,15 +546,18 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	n := newNode(t, with)
 	id := topicID("t")
 	part := func(p int32, isr []int32, dir kafka.UUID) *metadata.PartitionRecord {
-		return &metadata.PartitionRecord{TopicID: id, PartitionID: p, Replicas: []int32{1, 2}, ISR: isr, Leader: -1, PartitionEpoch: 3,
-			Directories: []kafka.UUID{dir, {9}}}
+		return &metadata.PartitionRecord{TopicID: id, PartitionID: p, Replicas: []int32{1, 2}, ISR: isr, Leader: -1,
+			PartitionEpoch: 3,
+			Directories:    []kafka.UUID{dir, {9}}}
 	}
-	if _, err := n.m.o.Dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "", true); err != nil {
+	if _, err := n.m.o.Dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "",
+		true); err != nil {
 		t.Fatal(err)
 	}
 	eligible, lastKnown := part(5, nil, gone), part(6, nil, gone)
 	eligible.EligibleLeaderReplicas, lastKnown.LastKnownELR = []int32{1}, []int32{1}
-	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone), part(2, []int32{1, 2}, kafka.DirLost),
+	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone),
+		part(2, []int32{1, 2}, kafka.DirLost),
 		part(3, []int32{1}, gone), part(4, []int32{1}, kafka.DirMigrating), eligible, lastKnown)
 	for p, missing := range []bool{true, false, true, false, false, true, true} {
 		_, err := n.m.Partition("t", int32(p))
@@ -555,8 +577,8 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	}
 }
 
-// min.insync.replicas rises and the ISR falls below it in one delta: the high watermark stays, for the follower that left
-// is an eligible leader.
+// min.insync.replicas rises and the ISR falls below it in one delta: the high watermark stays, for the follower that
+// left is an eligible leader.
 func TestRaisedMinISRAppliesBeforeShrink(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -567,7 +589,9 @@ func TestRaisedMinISRAppliesBeforeShrink(t *testing.T) {
 	n.configs["t"] = TopicConfig{MinISR: 2}
 	shrink := metadata.NewPartitionChange(topicID("t"), 0)
 	shrink.ISR = []int32{1}
-	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2")}, shrink)
+	n.replay(&metadata.ConfigRecord{
+		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2"),
+	}, shrink)
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 0 {
 		t.Errorf("%+v", pos)
 	}
@@ -585,7 +609,9 @@ func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
 	n.partition("t").shrinkISR(time.Now().Add(time.Hour))
 	(<-n.altered).done(core.AlterAccepted, core.LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
 	n.configs["t"] = TopicConfig{MinISR: 2}
-	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2")})
+	n.replay(&metadata.ConfigRecord{
+		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2"),
+	})
 	n.setISR("t", 1)
 	if p := n.partition("t"); p.Positions().HighWatermark != 0 || len(p.Role().ISR) != 1 {
 		t.Errorf("%+v, in sync %v", p.Positions(), p.Role().ISR)
@@ -606,7 +632,9 @@ func TestLoweredMinISRAppliesAfterElection(t *testing.T) {
 		t.Fatal(r.Err)
 	}
 	n.configs["t"] = TopicConfig{MinISR: 1}
-	n.replay(election, &metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("1")})
+	n.replay(election, &metadata.ConfigRecord{
+		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("1"),
+	})
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 0 {
 		t.Errorf("%+v", pos)
 	}

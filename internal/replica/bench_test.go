@@ -28,7 +28,9 @@ func BenchmarkProduce(b *testing.B) {
 			n := onDisk(b)
 			n.create("t", 1)
 			body := stamped(records, 0)
-			req := ProduceRequest{Acks: -1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: body}}}
+			req := ProduceRequest{
+				Acks: -1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: body}},
+			}
 			b.ReportAllocs()
 			b.SetBytes(int64(len(body)))
 			for b.Loop() {
@@ -50,7 +52,9 @@ func BenchmarkFetchIdle(b *testing.B) {
 	n.create("t", partitions)
 	req := FetchRequest{ReplicaID: core.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: 1 << 20}
 	for p := range int32(partitions) {
-		req.Partitions = append(req.Partitions, FetchPartition{Topic: "t", Partition: p, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1 << 20})
+		req.Partitions = append(req.Partitions, FetchPartition{
+			Topic: "t", Partition: p, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1 << 20,
+		})
 	}
 	b.ReportAllocs()
 	for b.Loop() {

@@ -69,7 +69,8 @@ func isrCause(img *metadata.Image, was, is *core.Role) string {
 		case known && unavailableCause(img, p, id) != "":
 			causes = append(causes, unavailableCause(img, p, id))
 		default:
-			causes = append(causes, fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms, or its disk is full", id))
+			causes = append(causes,
+				fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms, or its disk is full", id))
 		}
 	}
 	for _, id := range is.ISR {
@@ -104,7 +105,8 @@ func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta
 			reason, cause = ledger.BrokerShutDown, "controlled shutdown"
 		}
 		ledger.Record(s.logger, ledger.Entry{
-			Reason: reason, Cause: cause, Actor: "controller", Info: ledger.BrokerInfo{Broker: id, BrokerEpoch: is.Epoch},
+			Reason: reason, Cause: cause, Actor: "controller",
+			Info: ledger.BrokerInfo{Broker: id, BrokerEpoch: is.Epoch},
 		})
 	}
 	for _, a := range changed {

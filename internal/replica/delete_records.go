@@ -29,7 +29,9 @@ type DeletedRecords struct {
 
 // DeleteRecords durably advances log start offsets and waits up to timeout for the live followers to do the same
 // (KIP-107). On core.ErrTimedOut the leader's log start offset has still advanced.
-func (m *Manager) DeleteRecords(ctx context.Context, timeout time.Duration, req []DeleteRecordsPartition) []DeletedRecords {
+func (m *Manager) DeleteRecords(
+	ctx context.Context, timeout time.Duration, req []DeleteRecordsPartition,
+) []DeletedRecords {
 	out := make([]DeletedRecords, len(req))
 	partitions := make([]*Partition, len(req))
 	targets := make([]int64, len(req))
@@ -109,8 +111,10 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 		offset = pos.HighWatermark
 	}
 	if offset < 0 || offset > pos.HighWatermark {
-		return 0, &core.OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset, LogStart: pos.LogStart,
-			LogEnd: pos.HighWatermark, LastFetchedEpoch: core.NoEpoch, LatestEpoch: core.NoEpoch, HighWatermarkBound: true}
+		return 0, &core.OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset,
+			LogStart: pos.LogStart,
+			LogEnd:   pos.HighWatermark, LastFetchedEpoch: core.NoEpoch, LatestEpoch: core.NoEpoch,
+			HighWatermarkBound: true}
 	}
 	// Do this even if the offset is unchanged: an earlier attempt may have failed to persist it on a full disk.
 	p.roleMu.RLock()

@@ -60,7 +60,10 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 		out = append(out, d)
 	}
 	for _, path := range m.o.Dirs.Offline() {
-		out = append(out, LogDirDescription{Path: path, Total: -1, Usable: -1, Err: &log.StorageError{Dir: path, Op: "use", Err: errOffline, Offline: true}})
+		out = append(out, LogDirDescription{
+			Path: path, Total: -1, Usable: -1,
+			Err: &log.StorageError{Dir: path, Op: "use", Err: errOffline, Offline: true},
+		})
 	}
 	for _, p := range m.partitions() {
 		path := p.directory()
@@ -137,7 +140,8 @@ func (m *Manager) Stats() Stats {
 			continue
 		}
 		s.Producers += p.log().ProducerCount()
-		if oldest, ok := p.log().OldestTxn(); ok && m.now().UnixMilli()-oldest > (m.o.TxnMaxTimeout+lateTxn).Milliseconds() {
+		if oldest, ok := p.log().OldestTxn(); ok &&
+			m.now().UnixMilli()-oldest > (m.o.TxnMaxTimeout+lateTxn).Milliseconds() {
 			s.LateTxns++
 		}
 		role := p.Role()
@@ -179,7 +183,10 @@ func (m *Manager) DescribeTopic(topic string) []PartitionDescription {
 			continue
 		}
 		role := p.Role()
-		d := PartitionDescription{Partition: p.id, Positions: p.Positions(), LeaderEpoch: role.LeaderEpoch, Bytes: p.log().Size(), Segments: p.log().SegmentCount()}
+		d := PartitionDescription{
+			Partition: p.id, Positions: p.Positions(), LeaderEpoch: role.LeaderEpoch, Bytes: p.log().Size(),
+			Segments: p.log().SegmentCount(),
+		}
 		if d.Leading = role.Kind == core.RoleLeader; d.Leading {
 			d.InSync = len(role.ISR)
 		}

@@ -155,10 +155,12 @@ func (s *roleChangeLogger) done(offset int64) {
 		s.logger.Info("partitions created", "partitions", s.created, "metadataOffset", offset)
 	}
 	if s.logged > applyLines {
-		s.logger.Info("partition state messages suppressed", "partitions", s.logged-applyLines, "metadataOffset", offset)
+		s.logger.Info("partition state messages suppressed", "partitions", s.logged-applyLines,
+			"metadataOffset", offset)
 	}
 	if s.drops > applyLines {
-		s.logger.Info("replica deletion messages suppressed", "partitions", s.drops-applyLines, "metadataOffset", offset)
+		s.logger.Info("replica deletion messages suppressed", "partitions", s.drops-applyLines,
+			"metadataOffset", offset)
 	}
 }
 
@@ -173,11 +175,13 @@ func (m *Manager) logEpochError(api string, replicaID int32, err error) {
 	switch {
 	case errors.As(err, &fenced):
 		m.events.fenced.Add(1)
-		tp, requested, current = kafka.TopicPartition{Topic: fenced.Topic, Partition: fenced.Partition}, fenced.Requested, fenced.Current
+		tp, requested, current = kafka.TopicPartition{Topic: fenced.Topic, Partition: fenced.Partition},
+			fenced.Requested, fenced.Current
 	case errors.As(err, &unknown):
 		m.events.unknown.Add(1)
 		msg = "unknown leader epoch"
-		tp, requested, current = kafka.TopicPartition{Topic: unknown.Topic, Partition: unknown.Partition}, unknown.Requested, unknown.Current
+		tp, requested, current = kafka.TopicPartition{Topic: unknown.Topic, Partition: unknown.Partition},
+			unknown.Requested, unknown.Current
 	default:
 		return
 	}
@@ -189,7 +193,8 @@ func (m *Manager) logEpochError(api string, replicaID int32, err error) {
 	if !full {
 		level = slog.LevelDebug
 	}
-	m.o.Logger.Log(context.Background(), level, msg, "topic", tp.Topic, "partition", tp.Partition, "requested", requested,
+	m.o.Logger.Log(context.Background(), level, msg, "topic", tp.Topic, "partition", tp.Partition,
+		"requested", requested,
 		"leaderEpoch", current.Epoch, "leader", current.Leader, "cause", api, "replica", replicaID)
 }
 
@@ -217,8 +222,11 @@ func (m *Manager) recordISRChange(p *Partition, was, is *core.Role) {
 		reason = ledger.ISRShrunk
 	}
 	ledger.Record(m.o.Logger, ledger.Entry{
-		Topic: is.Topic, Partition: &is.Partition, Reason: reason, Cause: isrCause(m.image.Load(), was, is), Quiet: !full,
-		Info: ledger.ISRInfo{From: was.ISR, To: is.ISR, LeaderEpoch: is.LeaderEpoch, PartitionEpoch: is.PartitionEpoch},
+		Topic: is.Topic, Partition: &is.Partition, Reason: reason, Cause: isrCause(m.image.Load(), was, is),
+		Quiet: !full,
+		Info: ledger.ISRInfo{
+			From: was.ISR, To: is.ISR, LeaderEpoch: is.LeaderEpoch, PartitionEpoch: is.PartitionEpoch,
+		},
 	})
 }
 

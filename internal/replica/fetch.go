@@ -210,7 +210,9 @@ func (in *FetchPartition) emptyResult() FetchedPartition {
 }
 
 // readPartition fills out, reading at most left bytes (or one batch, if minOne).
-func (m *Manager) readPartition(req *FetchRequest, in *FetchPartition, out *FetchedPartition, left int, minOne bool, now time.Time) {
+func (m *Manager) readPartition(
+	req *FetchRequest, in *FetchPartition, out *FetchedPartition, left int, minOne bool, now time.Time,
+) {
 	*out = in.emptyResult()
 	p, err := m.find(in.Topic, in.TopicID, in.Partition)
 	if err != nil {
@@ -234,12 +236,15 @@ func (p *Partition) throttlesFollower(role *core.Role, follower int32, now time.
 	return p.leaderThrottled.Load() && !slices.Contains(role.ISR, follower) && p.m.leaderRate.pause(now) > 0
 }
 
-func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPartition, maxBytes int, minOne bool, now time.Time) error {
+func (p *Partition) read(
+	req *FetchRequest, in *FetchPartition, out *FetchedPartition, maxBytes int, minOne bool, now time.Time,
+) error {
 	role, v := p.roleAndView()
 	out.view = v
 	q := core.FetchQuery{
 		ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, FetchOffset: in.FetchOffset,
-		LastFetchedEpoch: in.LastFetchedEpoch, Isolation: req.Isolation, MayReadFollower: req.Version >= followerFetchVersion,
+		LastFetchedEpoch: in.LastFetchedEpoch, Isolation: req.Isolation,
+		MayReadFollower: req.Version >= followerFetchVersion,
 	}
 	if err := role.CheckFetchRole(q); err != nil {
 		return err
@@ -260,7 +265,8 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 	if d.Diverging {
 		out.HasDiverging, out.DivergingEpoch = true, d.DivergingEpoch
 	} else {
-		if out.held = !d.AtEnd && q.FromFollower() && p.throttlesFollower(role, req.ReplicaID, now); !d.AtEnd && !out.held {
+		if out.held = !d.AtEnd && q.FromFollower() && p.throttlesFollower(role, req.ReplicaID, now); !d.AtEnd &&
+			!out.held {
 			if out.Records, err = v.Read(in.FetchOffset, d.Bound, maxBytes, minOne); err != nil {
 				return err
 			}
@@ -271,8 +277,9 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 			}
 		}
 		if q.FromFollower() {
-			f := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: in.FetchOffset,
-				LogStart: in.LogStartOffset, LeaderEnd: pos.End, At: now}
+			f := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch,
+				FetchOffset: in.FetchOffset,
+				LogStart:    in.LogStartOffset, LeaderEnd: pos.End, At: now}
 			if err := p.followerFetched(f, role); err != nil {
 				return err
 			}
@@ -286,8 +293,11 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 }
 
 // preferred returns the consumer's preferred read replica, if there is one and the request version supports it.
-func (p *Partition) preferred(req *FetchRequest, in *FetchPartition, role *core.Role, pos core.Positions) (id int32, ok bool) {
-	if !p.m.o.RackAware || req.RackID == "" || req.ReplicaID != core.ConsumerID || req.Version < followerFetchVersion || role.Kind != core.RoleLeader {
+func (p *Partition) preferred(
+	req *FetchRequest, in *FetchPartition, role *core.Role, pos core.Positions,
+) (id int32, ok bool) {
+	if !p.m.o.RackAware || req.RackID == "" || req.ReplicaID != core.ConsumerID || req.Version < followerFetchVersion ||
+		role.Kind != core.RoleLeader {
 		return 0, false
 	}
 	p.mu.Lock()

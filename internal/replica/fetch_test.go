@@ -64,7 +64,8 @@ func TestE022_below_the_log_start(t *testing.T) {
 
 func (n *node) deleteTo(offset int64) DeletedRecords {
 	n.t.Helper()
-	return n.m.DeleteRecords(context.Background(), time.Second, []DeleteRecordsPartition{{Topic: "t", Offset: offset}})[0]
+	return n.m.DeleteRecords(context.Background(), time.Second,
+		[]DeleteRecordsPartition{{Topic: "t", Offset: offset}})[0]
 }
 
 // TestE023_a_consumer_that_sends_its_last_epoch: (20,c) waits; (20,b) diverges at (b,15); (15,b) has records; (12,a)
@@ -77,7 +78,8 @@ func TestE023_a_consumer_that_sends_its_last_epoch(t *testing.T) {
 		last   int32
 		want   string
 	}{
-		{20, epochC, "empty"}, {20, epochB, "div(2,15)"}, {15, epochB, "[15-19 e5]"}, {12, epochA, "div(0,10)"}, {5, epochC + 1, "1"},
+		{20, epochC, "empty"}, {20, epochB, "div(2,15)"}, {15, epochB, "[15-19 e5]"}, {12, epochA, "div(0,10)"},
+		{5, epochC + 1, "1"},
 	} {
 		if got := n.fetch(consume(c.offset, c.last, -1)); got != c.want {
 			t.Errorf("(%d,%d): %s, want %s", c.offset, c.last, got, c.want)
@@ -85,8 +87,8 @@ func TestE023_a_consumer_that_sends_its_last_epoch(t *testing.T) {
 	}
 }
 
-// TestE024_divergence_and_log_start: F1 with records deleted up to 12, g never used between b and c: (13, g) diverges at
-// (b,15); (11, g) is out of range without a diverging epoch (KAFKA-12996).
+// TestE024_divergence_and_log_start: F1 with records deleted up to 12, g never used between b and c: (13, g) diverges
+// at (b,15); (11, g) is out of range without a diverging epoch (KAFKA-12996).
 func TestE024_divergence_and_log_start(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -150,7 +152,8 @@ func TestE020_fetch_checks_the_current_epoch(t *testing.T) {
 	if c := n.events.Counts(); c.EpochsFenced != 1 || c.EpochsUnknown != 1 {
 		t.Errorf("%+v", c)
 	}
-	if want := "\"fenced leader epoch\" topic=t partition=0 requested=4 leaderEpoch=5 leader=1 cause=Fetch replica=-1"; !strings.Contains(n.logs.String(), want) {
+	if want := "\"fenced leader epoch\" topic=t partition=0 requested=4 leaderEpoch=5 leader=1 cause=Fetch replica=-1"; !strings.Contains(
+		n.logs.String(), want) {
 		t.Errorf("no line says %s", want)
 	}
 }
@@ -281,15 +284,17 @@ func TestRecreatedWithinOneDelta(t *testing.T) {
 	n.mustProduce("t", 3)
 	id := kafka.UUID{9}
 	n.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")}, &metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)})
+		&metadata.PartitionRecord{
+			TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1),
+		})
 	p := n.partition("t")
 	if p.TopicID() != id || p.Positions().End != 0 || p.Role().Kind != core.RoleLeader {
 		t.Errorf("%v %+v %+v", p.TopicID(), p.Positions(), p.Role())
 	}
 }
 
-// TestE030_a_delayed_fetch_learns_that_leadership_left: a delayed fetch is fenced on a leader change, well before its 30
-// s timeout.
+// TestE030_a_delayed_fetch_learns_that_leadership_left: a delayed fetch is fenced on a leader change, well before its
+// 30 s timeout.
 func TestE030_a_delayed_fetch_learns_that_leadership_left(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -326,7 +331,8 @@ func TestB011_a_batch_larger_than_the_limit_is_returned_whole(t *testing.T) {
 	req := consume(0, -1, -1)
 	req.MaxBytes = 1
 	req.Partitions[0].MaxBytes = 1
-	req.Partitions = []FetchPartition{{Topic: "empty", CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1}, req.Partitions[0],
+	req.Partitions = []FetchPartition{{Topic: "empty", CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1},
+		req.Partitions[0],
 		{Topic: "other", CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1 << 20}}
 	for _, c := range []struct {
 		offset int64
@@ -353,7 +359,9 @@ func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
 		for range 3 {
 			b := stamped(20, 0)
 			size = len(b)
-			d := n.m.Produce(ProduceRequest{Acks: 1, Partitions: []ProducePartition{{Topic: "t", Partition: i, Records: b}}})
+			d := n.m.Produce(ProduceRequest{
+				Acks: 1, Partitions: []ProducePartition{{Topic: "t", Partition: i, Records: b}},
+			})
 			if r := d.Results()[0]; r.Err != nil {
 				t.Fatal(r.Err)
 			}
@@ -362,7 +370,9 @@ func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
 	for _, limit := range []int{1000, 1<<31 - 1} {
 		req := FetchRequest{ReplicaID: core.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: limit}
 		for i := range int32(partitions) {
-			req.Partitions = append(req.Partitions, FetchPartition{Topic: "t", Partition: i, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 10 << 20})
+			req.Partitions = append(req.Partitions, FetchPartition{
+				Topic: "t", Partition: i, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 10 << 20,
+			})
 		}
 		res := n.m.Fetch(t.Context(), req)
 		if got := res.bytes(); got == 0 || got > min(limit, 4000)+size {
@@ -372,8 +382,8 @@ func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
 	}
 }
 
-// TestE057_a_diverging_follower_makes_no_progress: a shadow follower at 20 brings the high watermark to 20; when it then
-// diverges, HW, ISR and its caught-up time stay as they are (KAFKA-13141).
+// TestE057_a_diverging_follower_makes_no_progress: a shadow follower at 20 brings the high watermark to 20; when it
+// then diverges, HW, ISR and its caught-up time stay as they are (KAFKA-13141).
 func TestE057_a_diverging_follower_makes_no_progress(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -441,7 +451,8 @@ func TestE028_rack_aware_reads(t *testing.T) {
 		res := n.m.Fetch(t.Context(), req)
 		defer res.Release()
 		if f := res.Partitions[0]; f.PreferredReadReplica >= 0 {
-			if f.HighWatermark != 5 || f.LastStableOffset != 5 || f.LogStartOffset != 0 || f.Records.Length != 0 || f.Err != nil {
+			if f.HighWatermark != 5 || f.LastStableOffset != 5 || f.LogStartOffset != 0 || f.Records.Length != 0 ||
+				f.Err != nil {
 				t.Errorf("%+v", f)
 			}
 			return fmt.Sprint("ask ", f.PreferredReadReplica)
@@ -454,7 +465,8 @@ func TestE028_rack_aware_reads(t *testing.T) {
 		offset  int64
 		version int16
 		want    string
-	}{{"west", 0, 11, "ask 2"}, {"west", 5, 11, "ask 2"}, {"west", 0, 10, "[0-4 e0]"}, {"east", 0, 11, "[0-4 e0]"}, {"north", 0, 11, "[0-4 e0]"},
+	}{{"west", 0, 11, "ask 2"}, {"west", 5, 11, "ask 2"}, {"west", 0, 10, "[0-4 e0]"}, {"east", 0, 11, "[0-4 e0]"},
+		{"north", 0, 11, "[0-4 e0]"},
 		{"", 0, 11, "[0-4 e0]"}, {"west", 6, 11, "1"}} {
 		if got := ask(c.rack, c.offset, c.version); got != c.want {
 			t.Errorf("%q at %d, v%d: %s, want %s", c.rack, c.offset, c.version, got, c.want)

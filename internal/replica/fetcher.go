@@ -354,7 +354,9 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 }
 
 // processResponse applies a fetch response to each partition.
-func (f *fetcher) processResponse(ctx context.Context, leader Leader, qs []FollowQuery, of []fetchTarget, responses []Followed) {
+func (f *fetcher) processResponse(
+	ctx context.Context, leader Leader, qs []FollowQuery, of []fetchTarget, responses []Followed,
+) {
 	index := make(map[kafka.TopicIDPartition]int, len(qs))
 	for i := range qs {
 		index[kafka.TopicIDPartition{TopicID: qs[i].TopicID, Partition: qs[i].Partition}] = i
@@ -378,7 +380,8 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, qs []Follo
 		}
 		delete(index, key) // ignore duplicates, so that each log has one writer
 		all = append(all, partitionResult{fetchTarget: of[k], q: &qs[k], a: a})
-		if t := &all[len(all)-1]; len(a.Records) >= record.HeaderSize && record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
+		if t := &all[len(all)-1]; len(a.Records) >= record.HeaderSize &&
+			record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
 			syncing = append(syncing, t)
 		} else {
 			take(t)
@@ -472,7 +475,10 @@ func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
 	}
 	s.lastError = reason
 	role, pos := a.p.Role(), a.p.Positions()
-	line := []any{"topic", a.p.topic, "partition", a.p.id, "leader", f.key.leader, "leaderEpoch", role.LeaderEpoch, "endOffset", pos.End, "cause", reason}
+	line := []any{
+		"topic", a.p.topic, "partition", a.p.id, "leader", f.key.leader, "leaderEpoch", role.LeaderEpoch, "endOffset",
+		pos.End, "cause", reason,
+	}
 	switch {
 	case step == core.FollowFail:
 		f.m.o.Logger.Error("replication failed; partition stopped until the next leader epoch", line...)
@@ -586,13 +592,17 @@ func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
 	if !errors.As(err, &epoch) && !errors.As(err, &offset) {
 		return err
 	}
-	return fmt.Errorf("fetched from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
+	return fmt.Errorf(
+		"fetched from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
 		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(a.Records), p.describeLog(), err)
 }
 
 // appendReplicated appends a source log's records using add. If l ends inside the first batch, l restarts at that
 // batch's base offset, provided that no data is lost: l is empty or entirely below the source's logStart.
-func appendReplicated(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32, logStart int64) error {
+func appendReplicated(
+	l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32,
+	logStart int64,
+) error {
 	_, err := add(l, records, leaderEpoch)
 	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
 		return err
@@ -642,7 +652,8 @@ func (p *Partition) describeLog() string {
 	for _, e := range entries[max(0, len(entries)-evidenceBatches):] {
 		epochs = append(epochs, fmt.Sprintf("%d:%d", e.Epoch, e.StartOffset))
 	}
-	return fmt.Sprintf("log start %d, high watermark %d, end offset %d, epochs {%s}", v.LogStartOffset, v.HighWatermark, v.EndOffset, strings.Join(epochs, ", "))
+	return fmt.Sprintf("log start %d, high watermark %d, end offset %d, epochs {%s}", v.LogStartOffset, v.HighWatermark,
+		v.EndOffset, strings.Join(epochs, ", "))
 }
 
 // appendFollowed appends the leader's records, then updates the high watermark, then the log start offset.
@@ -679,7 +690,10 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoc
 		pos, epochs := positionsOf(v), v.Epochs
 		v.Release()
 		truncation := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
-		p.m.notifyFollow(FollowEvent{Partition: p, Response: core.FollowResponse{Diverging: true}, Step: core.FollowTruncate, Leader: diverging, Truncation: &truncation})
+		p.m.notifyFollow(FollowEvent{
+			Partition: p, Response: core.FollowResponse{Diverging: true}, Step: core.FollowTruncate, Leader: diverging,
+			Truncation: &truncation,
+		})
 		p.logTruncation(q, pos, truncation.To, diverging)
 		return p.log().TruncateTo(truncation.To, "the leader's history differs")
 	})
@@ -692,8 +706,10 @@ func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, l
 		return
 	}
 	p.m.events.countTruncation(pos, to)
-	line := []any{"topic", p.topic, "partition", p.id, "leader", p.Role().Leader, "leaderEpoch", q.CurrentLeaderEpoch, "from", pos.End, "to", to,
-		"highWatermark", pos.HighWatermark, "lastEpoch", q.LastFetchedEpoch, "leadersEpoch", leader.Epoch, "leadersEndOffset", leader.Offset,
+	line := []any{"topic", p.topic, "partition", p.id, "leader", p.Role().Leader, "leaderEpoch", q.CurrentLeaderEpoch,
+		"from", pos.End, "to", to,
+		"highWatermark", pos.HighWatermark, "lastEpoch", q.LastFetchedEpoch, "leadersEpoch", leader.Epoch,
+		"leadersEndOffset", leader.Offset,
 		"cause", "the leader's history differs"}
 	if to < pos.HighWatermark {
 		p.m.o.Logger.Warn("truncating below the high watermark: records that were acknowledged are lost", line...)
@@ -710,11 +726,13 @@ func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.Foll
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
 			p.m.events.countTruncation(pos, to)
-			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
+			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id,
+				"from", pos.End, "to", to,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.log().TruncateTo(to, "the leader's log ends earlier")
 		case core.RangeStartOver:
-			p.m.o.Logger.Info("log end offset is below the leader's log start offset; resetting the log", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
+			p.m.o.Logger.Info("log end offset is below the leader's log start offset; resetting the log",
+				"topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"leaderEpoch", q.CurrentLeaderEpoch, "cause", "too far behind")
 			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
 		case core.RangeUnknown:

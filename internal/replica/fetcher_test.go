@@ -54,12 +54,16 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	if err := l.failure(); err != nil {
 		return nil, err
 	}
-	req := FetchRequest{ReplicaID: 2, ReplicaEpoch: 20, Version: 17, MinBytes: 1, MaxBytes: 10 << 20, MaxWait: 500 * time.Millisecond}
+	req := FetchRequest{
+		ReplicaID: 2, ReplicaEpoch: 20, Version: 17, MinBytes: 1, MaxBytes: 10 << 20, MaxWait: 500 * time.Millisecond,
+	}
 	l.mu.Lock()
 	for _, q := range requested {
 		l.requested = append(l.requested, fmt.Sprintf("fetch(%d,%d)", q.FetchOffset, q.LastFetchedEpoch))
-		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
-			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: 1 << 20})
+		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID,
+			Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
+			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart,
+			MaxBytes: 1 << 20})
 	}
 	if l.most > 0 {
 		req.MaxBytes = l.most
@@ -75,7 +79,8 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	var out []Followed
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition,
+			FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -105,8 +110,9 @@ func (l *fakeLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (
 	if unknownOffsets {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 	}
-	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9, Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
-		CurrentLeaderEpoch: q.CurrentLeaderEpoch, Timestamp: timestamp}}})
+	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9,
+		Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
+			CurrentLeaderEpoch: q.CurrentLeaderEpoch, Timestamp: timestamp}}})
 	return core.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err
 }
 
@@ -120,7 +126,8 @@ func (l *fakeLeader) exchange() string {
 	return strings.Join(slices.Compact(slices.Clone(l.requested)), " ")
 }
 
-// pair is a leader, broker 1, and a follower, broker 2, of topic t, each with its own metadata. Inside a synctest bubble.
+// pair is a leader, broker 1, and a follower, broker 2, of topic t, each with its own metadata. Inside a synctest
+// bubble.
 type pair struct {
 	l, f *node
 	line *fakeLeader
@@ -165,7 +172,8 @@ func (n *node) history(id int32, logStart, end int64, entries ...epochEntry) {
 		}
 		// Both nodes write identical records within an epoch, as if from one leader.
 		for at := p.Positions().End; at < next; at++ {
-			if res := n.produceAcks("t", 1, stamped(1, int64(r.epoch)*1_000_000+at)); res.Err != nil || res.BaseOffset != at {
+			if res := n.produceAcks("t", 1, stamped(1, int64(r.epoch)*1_000_000+at)); res.Err != nil ||
+				res.BaseOffset != at {
 				n.t.Fatalf("%+v", res)
 			}
 		}
@@ -235,13 +243,26 @@ func TestTruncationVectors(t *testing.T) {
 	}{
 		{"T1", []epochEntry{{0, 0}}, 10, []epochEntry{{0, 0}, {1, 10}}, 0, 12, "fetch(10,0)", true},
 		{"T2", []epochEntry{{0, 0}}, 2, []epochEntry{{0, 0}, {1, 1}}, 0, 2, "fetch(2,0) fetch(1,0)", false},
-		{"T3", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{1, 0}, {2, 15}, {4, 28}}, 0, 40, "fetch(30,3) fetch(20,1) fetch(15,1)", false},
-		{"T4", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{5, 100}}, 100, 250, "fetch(30,3) latest earliest fetch(100,-1)", true},
+		{
+			"T3", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{1, 0}, {2, 15}, {4, 28}}, 0, 40,
+			"fetch(30,3) fetch(20,1) fetch(15,1)", false,
+		},
+		{
+			"T4", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{5, 100}}, 100, 250,
+			"fetch(30,3) latest earliest fetch(100,-1)", true,
+		},
 		{"T6", []epochEntry{{3, 0}}, 120, []epochEntry{{3, 0}}, 0, 90, "fetch(120,3) fetch(90,3)", false},
-		{"T7", []epochEntry{{7, 0}, {8, 100}}, 100, []epochEntry{{7, 0}, {9, 100}}, 0, 150, "fetch(100,8) fetch(100,7)", true},
-		{"T8", []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 0, 60,
+		{
+			"T7", []epochEntry{{7, 0}, {8, 100}}, 100, []epochEntry{{7, 0}, {9, 100}}, 0, 150,
+			"fetch(100,8) fetch(100,7)", true,
+		},
+		{"T8", []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50,
+			[]epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 0, 60,
 			"fetch(50,8) fetch(40,6) fetch(30,4) fetch(20,2) fetch(10,0) fetch(5,0)", false},
-		{"T9", []epochEntry{{1, 0}, {4, 10}, {5, 20}}, 25, []epochEntry{{1, 0}, {6, 12}}, 0, 30, "fetch(25,5) fetch(10,1)", false},
+		{
+			"T9", []epochEntry{{1, 0}, {4, 10}, {5, 20}}, 25, []epochEntry{{1, 0}, {6, 12}}, 0, 30,
+			"fetch(25,5) fetch(10,1)", false,
+		},
 	} {
 		t.Run(v.id, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -304,7 +325,9 @@ func TestFollowerComesBack(t *testing.T) {
 		settle(time.Second)
 		p.line.setDown(errors.New("cut off"))
 		settle(time.Second)
-		d := p.l.m.Produce(ProduceRequest{Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(5, 1000)}}})
+		d := p.l.m.Produce(ProduceRequest{
+			Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(5, 1000)}},
+		})
 		<-d.Done()
 		settle(50 * time.Second)
 		shrink := <-p.l.altered
@@ -316,7 +339,8 @@ func TestFollowerComesBack(t *testing.T) {
 		p.line.setDown(nil)
 		settle(3 * time.Second)
 		expand := <-p.l.altered
-		if expand.change.Joining != 2 || len(expand.change.NewISR) != 2 || expand.change.NewISR[1] != (core.ISRMember{ID: 2, BrokerEpoch: 20}) {
+		if expand.change.Joining != 2 || len(expand.change.NewISR) != 2 ||
+			expand.change.NewISR[1] != (core.ISRMember{ID: 2, BrokerEpoch: 20}) {
 			t.Fatalf("asked for: %+v", expand.change)
 		}
 		p.same(t)
@@ -348,7 +372,9 @@ func TestFollowerRejectsInvalidBatches(t *testing.T) {
 			}
 		}
 		p.line.mu.Unlock()
-		d := p.l.m.Produce(ProduceRequest{Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, 5000)}}})
+		d := p.l.m.Produce(ProduceRequest{
+			Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, 5000)}},
+		})
 		<-d.Done()
 		settle(5 * time.Second)
 		if end := p.f.partition("t").Positions().End; end != 3 {
@@ -389,7 +415,9 @@ func TestFollowerDropsNewerEpochBatches(t *testing.T) {
 			}
 		}
 		p.line.mu.Unlock()
-		d := p.l.m.Produce(ProduceRequest{Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, 5000)}}})
+		d := p.l.m.Produce(ProduceRequest{
+			Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, 5000)}},
+		})
 		<-d.Done()
 		settle(2 * time.Second)
 		if end := p.f.partition("t").Positions().End; end != 0 {
@@ -435,11 +463,16 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if rejected < 10_000 { // bounds a busy loop
 				rejected++
-				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowResponse: core.FollowResponse{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
+				*a = Followed{
+					TopicID: a.TopicID, Partition: a.Partition,
+					FollowResponse: core.FollowResponse{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1,
+				}
 			}
 		}
 		p.line.mu.Unlock()
-		d := p.l.m.Produce(ProduceRequest{Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, 5000)}}})
+		d := p.l.m.Produce(ProduceRequest{
+			Acks: 1, Timeout: time.Second, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, 5000)}},
+		})
 		<-d.Done()
 		settle(10 * time.Second)
 		p.line.mu.Lock()

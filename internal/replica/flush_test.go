@@ -26,8 +26,9 @@ func newFlushingNode(t *testing.T, replicas ...int32) (*node, *vfs.Fault) {
 }
 
 func (n *node) request(acks int16, timeout time.Duration, partition int32) *DelayedProduce {
-	return n.m.Produce(ProduceRequest{Acks: acks, Timeout: timeout, Partitions: []ProducePartition{{Topic: "t", Partition: partition,
-		Records: stamped(1, 0)}}})
+	return n.m.Produce(ProduceRequest{Acks: acks, Timeout: timeout,
+		Partitions: []ProducePartition{{Topic: "t", Partition: partition,
+			Records: stamped(1, 0)}}})
 }
 
 func isDone(d *DelayedProduce) bool {

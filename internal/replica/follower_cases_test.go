@@ -40,7 +40,9 @@ func (n *node) truncations() (all []string) {
 		if _, err := fmt.Sscanf(line[at+1:], "from=%d to=%d", &from, &to); err != nil {
 			n.t.Fatalf("%v in %s", err, line)
 		}
-		for _, field := range []string{"lastEpoch=", "leadersEpoch=", "leadersEndOffset=", "highWatermark=", "leaderEpoch="} {
+		for _, field := range []string{
+			"lastEpoch=", "leadersEpoch=", "leadersEndOffset=", "highWatermark=", "leaderEpoch=",
+		} {
 			if !strings.Contains(line, field) {
 				n.t.Errorf("no %s in %s", field, line)
 			}
@@ -94,7 +96,8 @@ func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
 		p.l.history(1, 0, 10, epochEntry{0, 0})
 		p.f.history(2, 0, 10, epochEntry{0, 0})
 		p.f.reopen(func() {
-			if err := vfs.WriteFileAtomic(p.f.fs, "/data/replication-offset-checkpoint", []byte("0\n1\nt 0 7\n")); err != nil {
+			if err := vfs.WriteFileAtomic(p.f.fs, "/data/replication-offset-checkpoint",
+				[]byte("0\n1\nt 0 7\n")); err != nil {
 				t.Fatal(err)
 			}
 			p.f.logs.all = nil
@@ -142,11 +145,13 @@ func TestE050_an_empty_epoch_vanishes(t *testing.T) {
 
 // E-051, T8: with interleaved epochs, the follower truncates five times and then matches the leader.
 func TestE051_five_truncations(t *testing.T) {
-	crafted(t, []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 60, func(p *pair) {
-		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"50->40", "40->30", "30->20", "20->10", "10->5"}) {
-			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
-		}
-	})
+	crafted(t, []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50,
+		[]epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 60, func(p *pair) {
+			if cuts := p.f.truncations(); !slices.Equal(cuts,
+				[]string{"50->40", "40->30", "30->20", "20->10", "10->5"}) {
+				t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
+			}
+		})
 }
 
 // E-052, T9: if epoch 1 ends at 12 on the leader and at 10 on the follower, the follower truncates to 10.
@@ -172,7 +177,8 @@ func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 		if pos := p.f.partition("t").Positions(); pos.LogStart != 100 || pos.End != 250 {
 			t.Errorf("the follower: %+v", pos)
 		}
-		if !strings.Contains(p.f.logs.String(), "resetting the log") || !strings.Contains(p.f.logs.String(), "from=30 to=100") {
+		if !strings.Contains(p.f.logs.String(), "resetting the log") ||
+			!strings.Contains(p.f.logs.String(), "from=30 to=100") {
 			t.Errorf("not told:\n%s", p.f.logs)
 		}
 	})
@@ -319,15 +325,20 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 		rejected := 0
 		for i := range 30 {
 			if i%3 == 1 {
-				fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: "t-0/00000000000000000000.log", Panic: true, Short: []int{0, 60, len(stamped(7, 0))}[i/3%3]})
+				fault.Add(vfs.Rule{
+					Kind: vfs.OpWrite, Name: "t-0/00000000000000000000.log", Panic: true,
+					Short: []int{0, 60, len(stamped(7, 0))}[i/3%3],
+				})
 			}
 			if r := p.l.produce("t", stamped(7, int64(1000*i))); r.Err != nil {
 				rejected++
 			}
 			fault.Clear()
 			// Check now, as a crash would: the next append would overwrite any leftover bytes.
-			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil || len(held) != (i+1-rejected)*len(stamped(7, 0)) {
-				t.Fatalf("after %d appends, of which %d were rejected, the segment has %d bytes: %v", i+1, rejected, len(held), err)
+			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil ||
+				len(held) != (i+1-rejected)*len(stamped(7, 0)) {
+				t.Fatalf("after %d appends, of which %d were rejected, the segment has %d bytes: %v", i+1, rejected,
+					len(held), err)
 			}
 		}
 		if rejected != 10 {
@@ -354,9 +365,17 @@ func TestMismatchErrorDescribesBothLogs(t *testing.T) {
 		send   [][2]int64
 		logged []string
 	}{
-		"epoch":  {[][2]int64{{10, 2}, {20, 1}}, []string{"leader sent", "10-19 epoch 2", "20-29 epoch 1", "end offset 10", "2:0"}},
-		"offset": {[][2]int64{{10, 2}, {15, 2}}, []string{"leader sent", "10-19 epoch 2", "15-24 epoch 2", "end offset 10", "high watermark"}},
-		"below":  {[][2]int64{{5, 2}}, []string{"fetched from offset 10", "5-14 epoch 2", "end offset 10"}},
+		"epoch": {
+			[][2]int64{{10, 2}, {20, 1}}, []string{
+				"leader sent", "10-19 epoch 2", "20-29 epoch 1", "end offset 10", "2:0",
+			},
+		},
+		"offset": {
+			[][2]int64{{10, 2}, {15, 2}}, []string{
+				"leader sent", "10-19 epoch 2", "15-24 epoch 2", "end offset 10", "high watermark",
+			},
+		},
+		"below": {[][2]int64{{5, 2}}, []string{"fetched from offset 10", "5-14 epoch 2", "end offset 10"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -434,7 +453,8 @@ func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
 		})
 		p.l.produceAcks("t", 1, stamped(5, 1000))
 		settle(time.Second)
-		if got, pos := p.f.fetch(consume(9, -1, -1)), p.f.partition("t").Positions(); got != "[9-9 e0]" || pos.End != 15 {
+		if got, pos := p.f.fetch(consume(9, -1, -1)), p.f.partition("t").Positions(); got != "[9-9 e0]" ||
+			pos.End != 15 {
 			t.Errorf("%s of %+v", got, pos)
 		}
 	})
@@ -443,7 +463,8 @@ func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
 // E-056: DeleteRecords completes only after the follower has adopted the leader's log start offset.
 func TestE056_a_follower_takes_the_log_start(t *testing.T) {
 	crafted(t, []epochEntry{{0, 0}}, 80, []epochEntry{{0, 0}}, 80, func(p *pair) {
-		if r, pos := p.l.deleteTo(50), p.f.partition("t").Positions(); r.Err != nil || r.LowWatermark != 50 || pos.LogStart != 50 {
+		if r, pos := p.l.deleteTo(50), p.f.partition("t").Positions(); r.Err != nil || r.LowWatermark != 50 ||
+			pos.LogStart != 50 {
 			t.Errorf("%+v, the follower has %+v", r, pos)
 		}
 	})
@@ -477,7 +498,8 @@ func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
 		p.line.mu.Unlock()
 		settle(20 * time.Second)
 		requested := strings.Count(p.line.exchange(), "latest")
-		if pos := p.f.partition("t").Positions(); pos.End != 20 || pos.LogStart != 0 || p.f.m.Stats().Failed != 0 || requested < 8 || requested > 25 {
+		if pos := p.f.partition("t").Positions(); pos.End != 20 || pos.LogStart != 0 || p.f.m.Stats().Failed != 0 ||
+			requested < 8 || requested > 25 {
 			t.Errorf("%+v after %d questions", pos, requested)
 		}
 	})
@@ -495,7 +517,9 @@ func TestPartitionedLeader(t *testing.T) {
 		if r := old.produceAcks("t", 1, stamped(5, now)); r.Err != nil {
 			t.Fatal(r.Err)
 		}
-		waiting := old.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Hour, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, now)}}})
+		waiting := old.m.Produce(ProduceRequest{
+			Acks: -1, Timeout: time.Hour, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, now)}},
+		})
 		<-old.altered // its ISR shrink gets no response
 		settle(time.Minute)
 		next.elect("t", 1)
@@ -504,7 +528,8 @@ func TestPartitionedLeader(t *testing.T) {
 		<-waiting.Done()
 		settle(time.Second)
 		p.same(t)
-		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" || counts.TruncatedUncommitted != 7 || !slices.Equal(old.truncations(), []string{"7->0"}) {
+		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" ||
+			counts.TruncatedUncommitted != 7 || !slices.Equal(old.truncations(), []string{"7->0"}) {
 			t.Errorf("acks=all: %v; cuts %v, %+v", r.Err, old.truncations(), counts)
 		}
 	})

@@ -68,8 +68,9 @@ func (b *bytesLogger) String() string {
 // newNode starts a node; the test's end closes it.
 func newNode(t testing.TB, with ...func(*Options)) *node {
 	t.Helper()
-	n := &node{t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(), configs: map[string]TopicConfig{},
-		events: &Events{}, altered: make(chan altered, 100)}
+	n := &node{t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(),
+		configs: map[string]TopicConfig{},
+		events:  &Events{}, altered: make(chan altered, 100)}
 	n.files = n.fs
 	n.start(with...)
 	t.Cleanup(func() {
@@ -84,8 +85,9 @@ func newNode(t testing.TB, with ...func(*Options)) *node {
 // newNodeOn starts a node on files, a wrapper around mem.
 func newNodeOn(t testing.TB, mem *vfs.Mem, files vfs.FS) *node {
 	t.Helper()
-	n := &node{t: t, fs: mem, files: files, logs: &bytesLogger{}, img: metadata.EmptyImage(), configs: map[string]TopicConfig{},
-		events: &Events{}, altered: make(chan altered, 100)}
+	n := &node{t: t, fs: mem, files: files, logs: &bytesLogger{}, img: metadata.EmptyImage(),
+		configs: map[string]TopicConfig{},
+		events:  &Events{}, altered: make(chan altered, 100)}
 	n.start()
 	t.Cleanup(func() { _ = n.m.Close(context.Background(), -1) })
 	return n
@@ -147,7 +149,8 @@ func (n *node) createWithID(topic string, id kafka.UUID, partitions int32, repli
 	}
 	records := []metadata.Record{&metadata.TopicRecord{Name: topic, TopicID: id}}
 	for p := range partitions {
-		records = append(records, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: replicas, ISR: replicas,
+		records = append(records, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: replicas,
+			ISR:    replicas,
 			Leader: replicas[0], Directories: make([]kafka.UUID, len(replicas))})
 	}
 	n.replay(records...)
@@ -205,7 +208,9 @@ func (n *node) produce(topic string, records []byte) ProduceResult {
 
 func (n *node) produceAcks(topic string, acks int16, records []byte) ProduceResult {
 	n.t.Helper()
-	d := n.m.Produce(ProduceRequest{Acks: acks, Timeout: time.Second, Partitions: []ProducePartition{{Topic: topic, Records: records}}})
+	d := n.m.Produce(ProduceRequest{
+		Acks: acks, Timeout: time.Second, Partitions: []ProducePartition{{Topic: topic, Records: records}},
+	})
 	<-d.Done()
 	return d.Results()[0]
 }
@@ -251,8 +256,9 @@ func (n *node) partition(topic string) *Partition {
 // consume is a raw consumer's request for partition 0 of topic t.
 func consume(offset int64, last, current int32) FetchRequest {
 	return FetchRequest{ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
-		Partitions: []FetchPartition{{Topic: "t", CurrentLeaderEpoch: current, FetchOffset: offset, LastFetchedEpoch: last,
-			LogStartOffset: -1, MaxBytes: 1 << 20}}}
+		Partitions: []FetchPartition{{Topic: "t", CurrentLeaderEpoch: current, FetchOffset: offset,
+			LastFetchedEpoch: last,
+			LogStartOffset:   -1, MaxBytes: 1 << 20}}}
 }
 
 // fetch runs a fetch and formats the result as an error code, div(epoch,offset), empty, or the batches' offsets and
@@ -294,7 +300,8 @@ func (n *node) format(f *FetchedPartition) string {
 
 func (n *node) openDirs(o *Options) {
 	n.t.Helper()
-	dirs, err := log.OpenDirs(log.DirsOptions{FS: n.files, Paths: append([]string{cmp.Or(n.path, "/data")}, n.more...), Logger: o.Logger, OnEvent: n.events.LogEvent,
+	dirs, err := log.OpenDirs(log.DirsOptions{FS: n.files, Paths: append([]string{cmp.Or(n.path, "/data")}, n.more...),
+		Logger: o.Logger, OnEvent: n.events.LogEvent,
 		OnOffline: func(dir string, cause error) { n.m.DirectoryOffline(dir, cause) }})
 	if err != nil {
 		n.t.Fatal(err)
@@ -308,10 +315,14 @@ func kind(err error) string {
 		err  error
 		name string
 	}{
-		{core.ErrOffsetOutOfRange, "1"}, {core.ErrUnknownTopicOrPartition, "3"}, {core.ErrNotLeaderOrFollower, "6"}, {core.ErrTimedOut, "7"},
-		{core.ErrNotEnoughReplicas, "19"}, {core.ErrNotEnoughReplicasAfterAppend, "20"}, {core.ErrInvalidRequiredAcks, "21"},
-		{core.ErrUnsupportedTimestamp, "35"}, {core.ErrDuplicatePartition, "42"}, {core.ErrPolicyViolation, "44"}, {core.ErrFencedLeaderEpoch, "74"},
-		{core.ErrUnknownLeaderEpoch, "75"}, {core.ErrOffsetNotAvailable, "78"}, {core.ErrUnknownTopicID, "100"}, {core.ErrInconsistentTopicID, "103"},
+		{core.ErrOffsetOutOfRange, "1"}, {core.ErrUnknownTopicOrPartition, "3"}, {core.ErrNotLeaderOrFollower, "6"},
+		{core.ErrTimedOut, "7"},
+		{core.ErrNotEnoughReplicas, "19"}, {core.ErrNotEnoughReplicasAfterAppend, "20"},
+		{core.ErrInvalidRequiredAcks, "21"},
+		{core.ErrUnsupportedTimestamp, "35"}, {core.ErrDuplicatePartition, "42"}, {core.ErrPolicyViolation, "44"},
+		{core.ErrFencedLeaderEpoch, "74"},
+		{core.ErrUnknownLeaderEpoch, "75"}, {core.ErrOffsetNotAvailable, "78"}, {core.ErrUnknownTopicID, "100"},
+		{core.ErrInconsistentTopicID, "103"},
 		{core.ErrOffsetMovedToTieredStorage, "109"},
 	} {
 		if errors.Is(err, k.err) {

@@ -49,7 +49,10 @@ func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 		default:
 			p, err := m.Partition(in.Topic, in.Partition)
 			if err == nil {
-				q := core.OffsetQuery{Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, Isolation: req.Isolation}
+				q := core.OffsetQuery{
+					Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch,
+					Isolation: req.Isolation,
+				}
 				out[i].TimestampAndOffset, err = p.ListOffset(q)
 				m.logEpochError("ListOffsets", req.ReplicaID, err)
 			}
@@ -72,7 +75,9 @@ func (p *Partition) ListOffset(q core.OffsetQuery) (core.TimestampAndOffset, err
 	}
 	t, err := role.ListOffset(q, core.OffsetSource{
 		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: core.NoOffset,
-		ForTime:         func(ts int64) (core.TimestampAndOffset, bool, error) { return found(v.OffsetForTime(ts, v.EndOffset)) },
+		ForTime: func(ts int64) (core.TimestampAndOffset, bool, error) {
+			return found(v.OffsetForTime(ts, v.EndOffset))
+		},
 		ForMaxTimestamp: func() (core.TimestampAndOffset, bool, error) { return found(v.MaxTimestamp(v.EndOffset)) },
 	})
 	if err != nil {
@@ -103,7 +108,10 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 	out := make([]EpochEnd, len(queries))
 	for i := range queries {
 		q := &queries[i]
-		out[i] = EpochEnd{Topic: q.Topic, Partition: q.Partition, OffsetAndEpoch: core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}}
+		out[i] = EpochEnd{
+			Topic: q.Topic, Partition: q.Partition,
+			OffsetAndEpoch: core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch},
+		}
 		p, err := m.Partition(q.Topic, q.Partition)
 		if err == nil {
 			out[i].OffsetAndEpoch, err = p.OffsetForLeaderEpoch(q.CurrentLeaderEpoch, q.LeaderEpoch)

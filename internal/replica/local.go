@@ -23,10 +23,15 @@ func (l localLeader) Close() {}
 // Fetch implements Leader.
 func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
 	most := l.m.moveRate.limit(localMaxBytes)
-	req := FetchRequest{ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most, MaxWait: localWait}
+	req := FetchRequest{
+		ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most,
+		MaxWait: localWait,
+	}
 	for _, q := range requested {
-		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
-			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: most})
+		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID,
+			Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
+			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart,
+			MaxBytes: most})
 	}
 	res := l.m.fetch(ctx, req)
 	defer res.Release()
@@ -36,7 +41,8 @@ func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	out := make([]Followed, 0, len(res.Partitions))
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition,
+			FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -60,7 +66,9 @@ func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (
 	if err != nil {
 		return unknown, err
 	}
-	t, err := p.ListOffset(core.OffsetQuery{Timestamp: timestamp, ReplicaID: core.FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch})
+	t, err := p.ListOffset(core.OffsetQuery{
+		Timestamp: timestamp, ReplicaID: core.FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
+	})
 	return core.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
 }
 

@@ -29,8 +29,8 @@ type TopicConfig struct {
 // defaults.
 type Options struct {
 	BrokerID int32
-	// Dirs are the log directories, opened; Close closes them. Their OnOffline should call Manager.DirectoryOffline, their
-	// OnEvent Events.LogEvent.
+	// Dirs are the log directories, opened; Close closes them. Their OnOffline should call Manager.DirectoryOffline,
+	// their OnEvent Events.LogEvent.
 	Dirs *log.Dirs
 	// Cleaner returns the log cleaner's options for an image. If nil, compaction is disabled.
 	Cleaner func(img *metadata.Image) log.CleanerOptions
@@ -81,7 +81,9 @@ type Options struct {
 
 	// AlterPartition sends an ISR change to the controller and calls done with the response, from any goroutine. It
 	// must not block. If nil, every change is rejected.
-	AlterPartition func(topic kafka.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR))
+	AlterPartition func(
+		topic kafka.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR),
+	)
 	// The following callbacks may run on any goroutine, including within Apply. They must not block or call Apply or
 	// Close.
 
@@ -173,7 +175,8 @@ func (o Options) complete() Options {
 func New(o Options) *Manager {
 	m := &Manager{
 		o: o.complete(), closing: make(chan struct{}),
-		byName: map[kafka.TopicPartition]*Partition{}, byID: map[kafka.TopicIDPartition]*Partition{}, unopened: map[kafka.TopicPartition]error{},
+		byName: map[kafka.TopicPartition]*Partition{}, byID: map[kafka.TopicIDPartition]*Partition{},
+		unopened:   map[kafka.TopicPartition]error{},
 		failedDirs: map[string]bool{}, stopCleaner: func() {},
 	}
 	m.fetchers = newFetchers(m)
@@ -277,7 +280,9 @@ func (m *Manager) notHosted(topic string, id kafka.UUID, partition int32) error 
 	if why != nil {
 		return why
 	}
-	return &core.NotLeaderOrFollowerError{Topic: t.Name, Partition: partition, Current: core.LeaderAndEpoch{Leader: p.Leader, Epoch: p.LeaderEpoch}}
+	return &core.NotLeaderOrFollowerError{
+		Topic: t.Name, Partition: partition, Current: core.LeaderAndEpoch{Leader: p.Leader, Epoch: p.LeaderEpoch},
+	}
 }
 
 // partitions returns a snapshot of the hosted partitions.

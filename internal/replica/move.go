@@ -53,7 +53,10 @@ type moves struct {
 }
 
 func newMoves(threads int) *moves {
-	s := &moves{all: map[*Partition]*move{}, preferredDirs: map[kafka.TopicPartition]string{}, slots: make(chan struct{}, threads)}
+	s := &moves{
+		all: map[*Partition]*move{}, preferredDirs: map[kafka.TopicPartition]string{},
+		slots: make(chan struct{}, threads),
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -102,7 +105,8 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	if _, err := m.o.Dirs.CreateFuture(tp, path, start); err != nil {
 		return err
 	}
-	m.o.Logger.Info("log directory move started", "topic", topic, "partition", partition, "from", p.directory(), "to", path, "logStart", start,
+	m.o.Logger.Info("log directory move started", "topic", topic, "partition", partition, "from", p.directory(),
+		"to", path, "logStart", start,
 		"endOffset", p.Positions().End)
 	m.beginMove(p, path)
 	return nil
@@ -168,11 +172,13 @@ func (m *Manager) resumeMoves(changed []assignment) {
 		}
 		if l, ok := m.o.Dirs.Future(tp); ok {
 			path := l.LogDir()
-			m.o.Logger.Info("log directory move resumed", "topic", p.topic, "partition", p.id, "from", p.directory(), "to", path)
+			m.o.Logger.Info("log directory move resumed", "topic", p.topic, "partition", p.id, "from", p.directory(),
+				"to", path)
 			m.beginMove(p, path)
 		} else if hasPreferred && preferredDir != p.directory() {
 			if _, err := m.o.Dirs.CreateFuture(tp, preferredDir, p.Positions().LogStart); err != nil {
-				m.o.Logger.Warn("failed to create future replica", "topic", p.topic, "partition", p.id, "to", preferredDir, "cause", err)
+				m.o.Logger.Warn("failed to create future replica", "topic", p.topic, "partition", p.id,
+					"to", preferredDir, "cause", err)
 				continue
 			}
 			m.beginMove(p, preferredDir)
@@ -262,7 +268,8 @@ func (mv *move) warn(what string, err error) {
 		return
 	}
 	mv.lastError = reason
-	mv.m.o.Logger.Warn("log directory move: "+what, "topic", mv.p.topic, "partition", mv.p.id, "to", mv.dest, "cause", reason)
+	mv.m.o.Logger.Warn("log directory move: "+what, "topic", mv.p.topic, "partition", mv.p.id, "to", mv.dest,
+		"cause", reason)
 }
 
 // query returns the future replica's next fetch, with its offsets and epochs.
@@ -333,7 +340,8 @@ func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (core
 	defer mv.p.wait.all() // DeleteRecords also waits for the future replica
 	if len(a.Records) > 0 {
 		mv.m.moveRate.charge(len(a.Records), mv.m.now())
-		if err := appendReplicated(future, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch, a.LogStart); err != nil {
+		if err := appendReplicated(future, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch,
+			a.LogStart); err != nil {
 			return mv.failure(err)
 		}
 	}
@@ -417,7 +425,8 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	// Check for divergence first: appending a batch of the latest epoch would hide records that the source has
 	// truncated.
 	if q, _, _ := mv.query(future); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
-		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch || end < q.FetchOffset {
+		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch ||
+			end < q.FetchOffset {
 			return false, nil // the next fetch detects the divergence
 		}
 	}
@@ -440,7 +449,8 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 			return false, err
 		}
 		left -= len(buf)
-		if err := appendReplicated(future, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch, v.LogStartOffset); err != nil {
+		if err := appendReplicated(future, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch,
+			v.LogStartOffset); err != nil {
 			return false, err
 		}
 	}
@@ -448,7 +458,8 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 		return false, err
 	}
 	w := future.View()
-	same := w.EndOffset == v.EndOffset && w.LogStartOffset == v.LogStartOffset && epochsMatch(w.Epochs, v.Epochs, v.LogStartOffset, v.EndOffset)
+	same := w.EndOffset == v.EndOffset && w.LogStartOffset == v.LogStartOffset &&
+		epochsMatch(w.Epochs, v.Epochs, v.LogStartOffset, v.EndOffset)
 	w.Release()
 	if !same {
 		return false, nil // the next fetch detects the divergence
@@ -467,7 +478,8 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	p.advanceLocked(p.m.now()) // records that awaited a flush are now durable
 	role := p.role.Load()
 	p.m.o.Logger.Info("log directory move completed", "topic", p.topic, "partition", p.id, "from", from, "to", mv.dest,
-		"leaderEpoch", role.LeaderEpoch, "logStart", v.LogStartOffset, "highWatermark", v.HighWatermark, "endOffset", v.EndOffset)
+		"leaderEpoch", role.LeaderEpoch, "logStart", v.LogStartOffset, "highWatermark", v.HighWatermark,
+		"endOffset", v.EndOffset)
 	return true, nil
 }
 

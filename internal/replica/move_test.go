@@ -21,8 +21,9 @@ import (
 // moving is a node with two more log directories, /b and /c.
 func moving(t *testing.T, with ...func(*Options)) *node {
 	t.Helper()
-	n := &node{t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(), configs: map[string]TopicConfig{},
-		events: &Events{}, altered: make(chan altered, 100), more: []string{"/b", "/c"}}
+	n := &node{t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(),
+		configs: map[string]TopicConfig{},
+		events:  &Events{}, altered: make(chan altered, 100), more: []string{"/b", "/c"}}
 	n.files = n.fs
 	n.start(with...)
 	t.Cleanup(func() { _ = n.m.Close(t.Context(), -1) })
@@ -121,13 +122,17 @@ func TestE078_a_move(t *testing.T) {
 			t.Errorf("positions %+v, were %+v", p.Positions(), pos)
 		}
 		current := p.Role().LeaderEpoch
-		for requested, want := range map[int32]core.OffsetAndEpoch{0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2}, 5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current}} {
+		for requested, want := range map[int32]core.OffsetAndEpoch{
+			0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2},
+			5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current},
+		} {
 			if got, err := p.OffsetForLeaderEpoch(current, requested); err != nil || got != want {
 				t.Errorf("epoch %d ends: %+v, %v, want %+v", requested, got, err, want)
 			}
 		}
 		held, err := vfs.ReadFile(n.fs, "/b/t-0/"+epoch.CheckpointName)
-		if err != nil || string(held) != "0\n7\n0 0\n1 10\n2 10\n3 15\n4 15\n5 15\n6 20\n" && string(held) != "0\n4\n0 0\n2 10\n5 15\n6 20\n" {
+		if err != nil || string(held) != "0\n7\n0 0\n1 10\n2 10\n3 15\n4 15\n5 15\n6 20\n" &&
+			string(held) != "0\n4\n0 0\n2 10\n5 15\n6 20\n" {
 			t.Errorf("checkpoint: %q, %v", held, err)
 		}
 		n.mustProduce("t", 3)
@@ -391,8 +396,9 @@ func TestE082_a_crash_at_any_point_of_a_move(t *testing.T) {
 }
 
 // changesDisk is the set of operations that affect the state after a crash.
-var changesDisk = map[vfs.OpKind]bool{vfs.OpWrite: true, vfs.OpTruncate: true, vfs.OpSync: true, vfs.OpRename: true, vfs.OpRemove: true,
-	vfs.OpMkdir: true, vfs.OpSyncDir: true, vfs.OpCreate: true}
+var changesDisk = map[vfs.OpKind]bool{vfs.OpWrite: true, vfs.OpTruncate: true, vfs.OpSync: true, vfs.OpRename: true,
+	vfs.OpRemove: true,
+	vfs.OpMkdir:  true, vfs.OpSyncDir: true, vfs.OpCreate: true}
 
 // crashWhileMoving crashes before the move's stop-th disk change. It reports whether the move finished first.
 func crashWhileMoving(t *testing.T, loss vfs.Loss, stop int) (finished bool) {
@@ -465,8 +471,9 @@ func TestAMoveWaitsForTheController(t *testing.T) {
 			o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"}
 			o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { told = append(told, dir) }
 		})
-		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")}, &metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
-			Leader: 1, Directories: []kafka.UUID{a}})
+		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")},
+			&metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+				Leader: 1, Directories: []kafka.UUID{a}})
 		n.mustProduce("t", 5)
 		n.move("/b")
 		settle(3 * time.Second)
@@ -523,7 +530,8 @@ func TestOrphanedFutureReplicaPreventsEmptyLog(t *testing.T) {
 	a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
 	with := func(o *Options) { o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"} }
 	n := moving(t, with)
-	n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")}, &metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+	n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")}, &metadata.PartitionRecord{TopicID: topicID("t"),
+		Replicas: []int32{1}, ISR: []int32{1},
 		Leader: 1, Directories: []kafka.UUID{a}})
 	n.mustProduce("t", 5)
 	if _, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0); err != nil {
@@ -551,7 +559,8 @@ func TestAMoveThatFailsAtTheSwapCanBeRepeated(t *testing.T) {
 		var failed atomic.Bool
 		fault := vfs.NewFault(n.fs)
 		fault.Watch(func(op vfs.Operation) *vfs.Failure {
-			if op.Kind == vfs.OpRename && (strings.HasSuffix(op.Name, "-future") || op.Name == "/b/t-0") && !failed.Swap(true) {
+			if op.Kind == vfs.OpRename && (strings.HasSuffix(op.Name, "-future") || op.Name == "/b/t-0") &&
+				!failed.Swap(true) {
 				return &vfs.Failure{Err: syscall.ENOSPC}
 			}
 			return nil
@@ -577,7 +586,8 @@ func TestAMoveFromInsideABatch(t *testing.T) {
 		before := n.partition("t").Positions()
 		n.move("/b")
 		settle(5 * time.Second)
-		if got, pos := n.replicas(), n.partition("t").Positions(); !slices.Equal(got, []string{"/b live lag 0"}) || pos != before {
+		if got, pos := n.replicas(), n.partition("t").Positions(); !slices.Equal(got, []string{"/b live lag 0"}) ||
+			pos != before {
 			t.Errorf("%v, %+v\n%s", got, pos, n.logs)
 		}
 	})

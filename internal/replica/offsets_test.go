@@ -14,7 +14,10 @@ import (
 // list looks up one offset of topic t.
 func (n *node) list(ts int64, current int32) string {
 	n.t.Helper()
-	return n.listAs(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 11, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: current, Timestamp: ts}}})
+	return n.listAs(ListOffsetsRequest{
+		ReplicaID: core.ConsumerID, Version: 11,
+		Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: current, Timestamp: ts}},
+	})
 }
 
 func (n *node) listAs(req ListOffsetsRequest) string {
@@ -34,7 +37,9 @@ func (n *node) listAs(req ListOffsetsRequest) string {
 func TestE032_special_offsets(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
-	for ts, want := range map[int64]string{-1: "(20,-1,5)", -2: "(0,-1,0)", -4: "(0,-1,0)", -5: "(-1,-1,-1)", -6: "(-1,-1,-1)"} {
+	for ts, want := range map[int64]string{
+		-1: "(20,-1,5)", -2: "(0,-1,0)", -4: "(0,-1,0)", -5: "(-1,-1,-1)", -6: "(-1,-1,-1)",
+	} {
 		if got := n.list(ts, -1); got != want {
 			t.Errorf("%d: %s, want %s", ts, got, want)
 		}
@@ -57,7 +62,9 @@ func TestE033_latest_carries_the_leaders_epoch(t *testing.T) {
 func TestE034_by_time(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
-	for ts, want := range map[int64]string{13000: "(12,13000,2)", 12001: "(12,13000,2)", 1 << 50: "(-1,-1,-1)", 0: "(0,1000,0)"} {
+	for ts, want := range map[int64]string{
+		13000: "(12,13000,2)", 12001: "(12,13000,2)", 1 << 50: "(-1,-1,-1)", 0: "(0,1000,0)",
+	} {
 		if got := n.list(ts, -1); got != want {
 			t.Errorf("%d: %s, want %s", ts, got, want)
 		}
@@ -94,7 +101,10 @@ func TestE036_unknown_negative_timestamps(t *testing.T) {
 		version int16
 		want    string
 	}{{-7, 11, "35"}, {-3, 6, "35"}, {-6, 10, "35"}, {-2, 1, "(0,-1,0)"}} {
-		req := ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: c.version, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: c.ts}}}
+		req := ListOffsetsRequest{
+			ReplicaID: core.ConsumerID, Version: c.version,
+			Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: c.ts}},
+		}
 		if got := n.listAs(req); got != c.want {
 			t.Errorf("%d at v%d: %s, want %s", c.ts, c.version, got, c.want)
 		}
@@ -107,8 +117,10 @@ func TestE037_the_same_partition_twice(t *testing.T) {
 	n := fixtureF1(t)
 	n.create("other", 1)
 	one := ListOffsetsPartition{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}
-	got := n.m.ListOffsets(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Partitions: []ListOffsetsPartition{one,
-		{Topic: "other", CurrentLeaderEpoch: -1, Timestamp: -1}, one, {Topic: "nowhere", CurrentLeaderEpoch: -1, Timestamp: -1}}})
+	got := n.m.ListOffsets(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
+		Partitions: []ListOffsetsPartition{one,
+			{Topic: "other", CurrentLeaderEpoch: -1, Timestamp: -1}, one,
+			{Topic: "nowhere", CurrentLeaderEpoch: -1, Timestamp: -1}}})
 	for i, want := range []string{"42", "0", "42", "3"} {
 		if kind(got[i].Err) != want {
 			t.Errorf("%d: %v, want %s", i, got[i].Err, want)
@@ -127,7 +139,8 @@ func TestE038_list_offsets_checks_the_epoch(t *testing.T) {
 	}
 }
 
-// TestE040_everything_deleted: after deletion up to 20 earliest and latest are (20,-1,c), and times are not found (B-033).
+// TestE040_everything_deleted: after deletion up to 20 earliest and latest are (20,-1,c), and times are not found
+// (B-033).
 func TestE040_everything_deleted(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -141,8 +154,8 @@ func TestE040_everything_deleted(t *testing.T) {
 	}
 }
 
-// TestE041_a_lagging_leader_returns_offset_not_available: a new leader returns OFFSET_NOT_AVAILABLE for the latest offset until
-// its high watermark reaches the epoch start. Lookups below the high watermark still work.
+// TestE041_a_lagging_leader_returns_offset_not_available: a new leader returns OFFSET_NOT_AVAILABLE for the latest
+// offset until its high watermark reaches the epoch start. Lookups below the high watermark still work.
 func TestE041_a_lagging_leader_returns_offset_not_available(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -175,7 +188,10 @@ func TestE042_list_offsets_on_a_follower(t *testing.T) {
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
 	n.elect("t", 2)
-	req := ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}}}
+	req := ListOffsetsRequest{
+		ReplicaID: core.ConsumerID, Version: 7,
+		Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}},
+	}
 	if got := n.listAs(req); got != "6" {
 		t.Errorf("consumer: %s", got)
 	}
@@ -191,7 +207,9 @@ func TestB092_end_offsets_of_old_epochs(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	ask := func(current, requested int32) string {
-		r := n.m.OffsetForLeaderEpoch([]EpochQuery{{Topic: "t", CurrentLeaderEpoch: current, LeaderEpoch: requested}})[0]
+		r := n.m.OffsetForLeaderEpoch([]EpochQuery{
+			{Topic: "t", CurrentLeaderEpoch: current, LeaderEpoch: requested},
+		})[0]
 		if r.Err != nil {
 			return kind(r.Err)
 		}
@@ -220,7 +238,8 @@ func TestB092_end_offsets_of_old_epochs(t *testing.T) {
 	n.elect("t", 1)
 	check(7, 6, "(5,20)") // E-014: an empty epoch ends at its start offset
 	check(7, 7, "(7,20)")
-	if r := n.m.OffsetForLeaderEpoch([]EpochQuery{{Topic: "nowhere", CurrentLeaderEpoch: -1}})[0]; kind(r.Err) != "3" || r.Offset != -1 {
+	if r := n.m.OffsetForLeaderEpoch([]EpochQuery{{Topic: "nowhere", CurrentLeaderEpoch: -1}})[0]; kind(r.Err) != "3" ||
+		r.Offset != -1 {
 		t.Errorf("unknown topic: %+v", r)
 	}
 }
@@ -239,14 +258,16 @@ func TestDeleteRecords(t *testing.T) {
 		}
 	}
 	check(4, "0", 4)
-	if got := n.list(-2, -1) + n.fetch(consume(4, -1, -1)) + n.fetch(consume(3, -1, -1)); got != "(4,-1,0)[0-9 e0][10-14 e2][15-19 e5]1" {
+	if got := n.list(-2, -1) + n.fetch(consume(4, -1, -1)) +
+		n.fetch(consume(3, -1, -1)); got != "(4,-1,0)[0-9 e0][10-14 e2][15-19 e5]1" {
 		t.Errorf("log start inside a batch: %s", got)
 	}
 	check(2, "0", 4)
 	check(21, "1", -1)
 	check(-2, "1", -1)
 	check(-1, "0", 20)
-	r := n.m.DeleteRecords(context.Background(), 0, []DeleteRecordsPartition{{Topic: "compacted", Offset: -1}, {Topic: "nowhere"}})
+	r := n.m.DeleteRecords(context.Background(), 0,
+		[]DeleteRecordsPartition{{Topic: "compacted", Offset: -1}, {Topic: "nowhere"}})
 	if kind(r[0].Err) != "44" || kind(r[1].Err) != "3" {
 		t.Errorf("%+v", r)
 	}

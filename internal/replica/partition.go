@@ -39,7 +39,10 @@ type Partition struct {
 }
 
 func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {
-	p := &Partition{topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic), state: core.NewState(m.o.BrokerID, topic, id, minISR)}
+	p := &Partition{
+		topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic),
+		state: core.NewState(m.o.BrokerID, topic, id, minISR),
+	}
 	p.role.Store(p.state.Role())
 	p.current.Store(l)
 	l.SetOnFlushed(p.flushed)
@@ -234,7 +237,9 @@ func (p *Partition) raiseMinISR(n int) {
 
 // append writes one batch as leader, holding off role changes until it is published. If all is set, min.insync.replicas
 // is enforced. leaderEpoch must be current or -1. With a single replica, the append also commits the batch.
-func (p *Partition) append(records []byte, all bool, leaderEpoch int32, o log.AppendOptions) (info log.AppendInfo, role *core.Role, err error) {
+func (p *Partition) append(
+	records []byte, all bool, leaderEpoch int32, o log.AppendOptions,
+) (info log.AppendInfo, role *core.Role, err error) {
 	p.roleMu.RLock()
 	role = p.role.Load()
 	if err = p.Err(); err == nil {
@@ -358,7 +363,9 @@ func (p *Partition) shrinkISR(now time.Time) {
 }
 
 // alterPartitionDone applies an AlterPartition response.
-func (p *Partition) alterPartitionDone(sent core.AlterPartition, outcome core.AlterOutcome, returned core.LeaderAndISR) (was, is *core.Role, reaction core.AlterReaction) {
+func (p *Partition) alterPartitionDone(
+	sent core.AlterPartition, outcome core.AlterOutcome, returned core.LeaderAndISR,
+) (was, is *core.Role, reaction core.AlterReaction) {
 	p.roleMu.Lock()
 	p.mu.Lock()
 	was = p.state.Role()
@@ -380,8 +387,13 @@ func (p *Partition) alterPartitionDone(sent core.AlterPartition, outcome core.Al
 // Nothing is written if leaderEpoch, the coordinator's epoch, is not current (*core.FencedLeaderEpochError,
 // *core.UnknownLeaderEpochError or *core.NotLeaderOrFollowerError), or if expectedEnd is neither -1 nor the log end
 // offset (*log.UnexpectedOffsetError).
-func (p *Partition) AppendCoordinator(records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend) (base, last int64, err error) {
-	o := log.AppendOptions{Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != core.NoOffset, ExpectedEndOffset: expectedEnd, Guard: c.Guard, TxnV2: c.TxnV2}
+func (p *Partition) AppendCoordinator(
+	records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend,
+) (base, last int64, err error) {
+	o := log.AppendOptions{
+		Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != core.NoOffset, ExpectedEndOffset: expectedEnd,
+		Guard: c.Guard, TxnV2: c.TxnV2,
+	}
 	info, _, err := p.append(records, true, leaderEpoch, o)
 	if err != nil {
 		return core.NoOffset, core.NoOffset, err
@@ -410,8 +422,8 @@ func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bo
 func (p *Partition) MaxBatchBytes() int { return int(p.log().Config().MaxMessageBytes) }
 
 // WatchHighWatermark calls fn with the high watermark after each change of the partition, until cancel. fn is called
-// without locks, on the goroutine that made the change; calls may overlap and come out of order, so keep the greatest. fn
-// must not block. A call may still be under way when cancel returns.
+// without locks, on the goroutine that made the change; calls may overlap and come out of order, so keep the greatest.
+// fn must not block. A call may still be under way when cancel returns.
 func (p *Partition) WatchHighWatermark(fn func(hw int64)) (cancel func()) {
 	w := &watch{kind: boundAny, waiter: callback(func() { fn(p.Positions().HighWatermark) })}
 	p.wait.add(w)

@@ -96,7 +96,9 @@ func (d *DelayedProduce) Throttle() time.Duration { return d.throttle }
 // Produce appends the batches in order, without waiting for acknowledgements. Partitions succeed or fail independently.
 func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	d := &DelayedProduce{done: closedChan, m: m, results: make([]ProduceResult, len(req.Partitions))}
-	o := log.AppendOptions{Origin: req.Origin, RequestVersion: req.Version, TxnVerified: req.TxnVerified, TxnV2: req.TxnV2}
+	o := log.AppendOptions{
+		Origin: req.Origin, RequestVersion: req.Version, TxnVerified: req.TxnVerified, TxnV2: req.TxnV2,
+	}
 	epochsSynced, recordErrors := false, record.MaxRecordErrors
 	for i := range req.Partitions {
 		size := len(req.Partitions[i].Records)
@@ -162,7 +164,9 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 	out.BaseOffset, out.LastOffset = info.BaseOffset, info.LastOffset
 	out.LogAppendTime, out.LogStartOffset = info.LogAppendTime, info.LogStartOffset
 	if req.Acks == -1 && !info.Replicated || req.Acks == 1 && info.Held {
-		a := &pendingAck{all: req.Acks == -1, d: d, p: p, result: out, required: info.LastOffset + 1, epoch: role.LeaderEpoch}
+		a := &pendingAck{
+			all: req.Acks == -1, d: d, p: p, result: out, required: info.LastOffset + 1, epoch: role.LeaderEpoch,
+		}
 		if done, err := a.reached(); done {
 			out.settle(err)
 		} else {

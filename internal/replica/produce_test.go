@@ -21,7 +21,8 @@ func TestE045_required_acks(t *testing.T) {
 	n.create("t", 1)
 	n.create("elsewhere", 1, 2)
 	for i, acks := range []int16{0, 1, -1} {
-		if r := n.produceAcks("t", acks, stamped(1, 0)); r.Err != nil || r.BaseOffset != int64(i) || r.LogStartOffset != 0 || r.LogAppendTime != -1 {
+		if r := n.produceAcks("t", acks, stamped(1, 0)); r.Err != nil || r.BaseOffset != int64(i) ||
+			r.LogStartOffset != 0 || r.LogAppendTime != -1 {
 			t.Errorf("acks %d: %+v", acks, r)
 		}
 		if pos := n.partition("t").Positions(); pos.HighWatermark != int64(i+1) {
@@ -48,11 +49,13 @@ func TestProduceManyPartitions(t *testing.T) {
 	n.create("t", 2)
 	d := n.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Second, Partitions: []ProducePartition{
 		{Topic: "t", Partition: 1, Records: stamped(2, 0)}, {Topic: "t", Partition: 9, Records: stamped(1, 0)},
-		{Topic: "t", Partition: 0, Records: []byte{1, 2, 3}}, {TopicID: topicID("t"), Partition: 1, Records: stamped(3, 0)},
+		{Topic: "t", Partition: 0, Records: []byte{1, 2, 3}},
+		{TopicID: topicID("t"), Partition: 1, Records: stamped(3, 0)},
 	}})
 	<-d.Done()
 	r := d.Results()
-	if r[0].BaseOffset != 0 || kind(r[1].Err) != "3" || r[2].Err == nil || r[2].BaseOffset != -1 || r[3].BaseOffset != 2 || r[3].LastOffset != 4 {
+	if r[0].BaseOffset != 0 || kind(r[1].Err) != "3" || r[2].Err == nil || r[2].BaseOffset != -1 ||
+		r[3].BaseOffset != 2 || r[3].LastOffset != 4 {
 		t.Errorf("%+v", r)
 	}
 }
@@ -136,7 +139,9 @@ func TestDelayedProduceTimesOut(t *testing.T) {
 		n := newNode(t, func(o *Options) { o.MaxWaiting = 1 })
 		n.create("t", 1, 1, 2)
 		request := func(timeout time.Duration) *DelayedProduce {
-			return n.m.Produce(ProduceRequest{Acks: -1, Timeout: timeout, Partitions: []ProducePartition{{Topic: "t", Records: stamped(1, 0)}}})
+			return n.m.Produce(ProduceRequest{
+				Acks: -1, Timeout: timeout, Partitions: []ProducePartition{{Topic: "t", Records: stamped(1, 0)}},
+			})
 		}
 		began := time.Now()
 		if d := request(0); kind(d.Results()[0].Err) != "7" {
@@ -147,7 +152,8 @@ func TestDelayedProduceTimesOut(t *testing.T) {
 			t.Errorf("purgatory full: %v", full.Results()[0].Err)
 		}
 		<-d.Done()
-		if r := d.Results()[0]; kind(r.Err) != "7" || r.BaseOffset != -1 || r.LogStartOffset != 0 || time.Since(began) != time.Second {
+		if r := d.Results()[0]; kind(r.Err) != "7" || r.BaseOffset != -1 || r.LogStartOffset != 0 ||
+			time.Since(began) != time.Second {
 			t.Errorf("%+v after %v", r, time.Since(began))
 		}
 		if n.events.Counts().ProduceTimeouts != 1 || n.m.purgatory.waiting.Load() != 0 {
@@ -163,7 +169,9 @@ func TestE046_leadership_lost_while_waiting(t *testing.T) {
 	n := newNode(t)
 	n.register(1, 2)
 	n.create("t", 1, 1, 2)
-	d := n.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Minute, Partitions: []ProducePartition{{Topic: "t", Records: stamped(1, 0)}}})
+	d := n.m.Produce(ProduceRequest{
+		Acks: -1, Timeout: time.Minute, Partitions: []ProducePartition{{Topic: "t", Records: stamped(1, 0)}},
+	})
 	n.elect("t", 1)
 	select {
 	case <-d.Done():
@@ -184,7 +192,9 @@ func TestNotEnoughReplicasAfterAppend(t *testing.T) {
 	n := newNode(t)
 	n.configs["t"] = TopicConfig{MinISR: 2}
 	n.create("t", 1, 1, 2)
-	d := n.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Minute, Partitions: []ProducePartition{{Topic: "t", Records: stamped(1, 0)}}})
+	d := n.m.Produce(ProduceRequest{
+		Acks: -1, Timeout: time.Minute, Partitions: []ProducePartition{{Topic: "t", Records: stamped(1, 0)}},
+	})
 	n.setISR("t", 1)
 	n.configs["t"] = TopicConfig{MinISR: 1}
 	p := n.partition("t")
@@ -211,7 +221,9 @@ func TestMinISRChangeMovesTheHighWatermark(t *testing.T) {
 	n.produceAcks("t", 1, stamped(3, 0))
 	n.configs["t"] = TopicConfig{MinISR: 1, Log: log.Config{MaxMessageBytes: 100}}
 	one := "1"
-	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: &one})
+	n.replay(&metadata.ConfigRecord{
+		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: &one,
+	})
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 3 {
 		t.Errorf("%+v", pos)
 	}
@@ -220,19 +232,24 @@ func TestMinISRChangeMovesTheHighWatermark(t *testing.T) {
 	}
 }
 
-// TestE031_read_committed_and_E039: an open transaction from offset 20 on: read_committed waits at LSO 20 while HW grows, latest
-// is 25 uncommitted and 20 committed, a time above the LSO is not found; after the abort the records come with the
-// aborted transaction.
+// TestE031_read_committed_and_E039: an open transaction from offset 20 on: read_committed waits at LSO 20 while HW
+// grows, latest is 25 uncommitted and 20 committed, a time above the LSO is not found; after the abort the records come
+// with the aborted transaction.
 func TestE031_read_committed_and_E039(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := fixtureF1(t)
-		b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 7, Epoch: 0, BaseSequence: 0}, Transactional: true})
+		b := record.NewBuilder(record.BuilderOptions{
+			Producer: &record.Producer{ID: 7, Epoch: 0, BaseSequence: 0}, Transactional: true,
+		})
 		for i := range int64(5) {
 			if err := b.Append(21000+1000*i, nil, []byte("v"), nil); err != nil {
 				t.Fatal(err)
 			}
 		}
-		d := n.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Second, TxnVerified: true, Partitions: []ProducePartition{{Topic: "t", Records: b.Bytes()}}})
+		d := n.m.Produce(ProduceRequest{
+			Acks: -1, Timeout: time.Second, TxnVerified: true,
+			Partitions: []ProducePartition{{Topic: "t", Records: b.Bytes()}},
+		})
 		if r := d.Results()[0]; r.Err != nil || r.BaseOffset != 20 {
 			t.Fatalf("%+v", r)
 		}
@@ -243,7 +260,8 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 			return n.listAs(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Isolation: iso,
 				Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: ts}}})
 		}
-		if got := list(0, -1) + list(1, -1) + list(0, 23000) + list(1, 23000); got != "(25,-1,5)(20,-1,5)(22,23000,5)(-1,-1,-1)" {
+		if got := list(0, -1) + list(1, -1) + list(0, 23000) +
+			list(1, 23000); got != "(25,-1,5)(20,-1,5)(22,23000,5)(-1,-1,-1)" {
 			t.Errorf("E-039: %s", got)
 		}
 		req := consume(20, -1, -1)
@@ -252,15 +270,20 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 		began := time.Now()
 		go func() { got <- n.m.Fetch(t.Context(), req) }()
 		synctest.Wait()
-		marker := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7, ProducerEpoch: 0, CoordinatorEpoch: 0}, 26000)
-		d = n.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Second, Origin: log.OriginCoordinator, Partitions: []ProducePartition{{Topic: "t", Records: marker}}})
+		marker := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7, ProducerEpoch: 0, CoordinatorEpoch: 0},
+			26000)
+		d = n.m.Produce(ProduceRequest{
+			Acks: -1, Timeout: time.Second, Origin: log.OriginCoordinator,
+			Partitions: []ProducePartition{{Topic: "t", Records: marker}},
+		})
 		if r := d.Results()[0]; r.Err != nil {
 			t.Fatal(r.Err)
 		}
 		res := <-got
 		defer res.Release()
 		f := &res.Partitions[0]
-		if n.format(f) != "[20-24 e5][25-25 e5]" || len(f.AbortedTxns) != 1 || f.AbortedTxns[0] != (log.AbortedTxn{ProducerID: 7, FirstOffset: 20}) || f.LastStableOffset != 26 {
+		if n.format(f) != "[20-24 e5][25-25 e5]" || len(f.AbortedTxns) != 1 ||
+			f.AbortedTxns[0] != (log.AbortedTxn{ProducerID: 7, FirstOffset: 20}) || f.LastStableOffset != 26 {
 			t.Errorf("%s %+v", n.format(f), f)
 		}
 		if time.Since(began) != 0 {
@@ -285,7 +308,8 @@ func TestAppendCoordinator(t *testing.T) {
 	var mu sync.Mutex
 	var heard int64
 	stop := p.WatchHighWatermark(func(hw int64) { mu.Lock(); heard = max(heard, hw); mu.Unlock() })
-	if base, last, err := p.AppendCoordinator(stamped(3, 0), 0, 0, CoordinatorAppend{}); err != nil || base != 0 || last != 2 {
+	if base, last, err := p.AppendCoordinator(stamped(3, 0), 0, 0, CoordinatorAppend{}); err != nil || base != 0 ||
+		last != 2 {
 		t.Fatalf("%d %d %v", base, last, err)
 	}
 	if mu.Lock(); heard != 3 {

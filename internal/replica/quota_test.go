@@ -18,7 +18,9 @@ import (
 func throttledPair(t *testing.T, rates Rates, leader, follower bool) *pair {
 	p := newPair(t)
 	for _, n := range []*node{p.l, p.f} {
-		n.configs["t"] = TopicConfig{MinISR: 1, LeaderThrottled: Throttled{All: leader}, FollowerThrottled: Throttled{All: follower}}
+		n.configs["t"] = TopicConfig{
+			MinISR: 1, LeaderThrottled: Throttled{All: leader}, FollowerThrottled: Throttled{All: follower},
+		}
 		n.m.setRates(rates)
 	}
 	return p
@@ -33,11 +35,21 @@ func TestReplicationQuotas(t *testing.T) {
 		inSync           bool
 		slow             bool
 	}{
-		"leader":                {Rates{Leader: 10_000, Follower: math.MaxInt64, Moves: math.MaxInt64}, true, false, false, true},
-		"leader, in sync":       {Rates{Leader: 10_000, Follower: math.MaxInt64, Moves: math.MaxInt64}, true, false, true, false},
-		"leader, not listed":    {Rates{Leader: 10_000, Follower: math.MaxInt64, Moves: math.MaxInt64}, false, true, false, false},
-		"follower":              {Rates{Leader: math.MaxInt64, Follower: 10_000, Moves: math.MaxInt64}, false, true, false, true},
-		"follower, not listed":  {Rates{Leader: math.MaxInt64, Follower: 10_000, Moves: math.MaxInt64}, true, false, false, false},
+		"leader": {
+			Rates{Leader: 10_000, Follower: math.MaxInt64, Moves: math.MaxInt64}, true, false, false, true,
+		},
+		"leader, in sync": {
+			Rates{Leader: 10_000, Follower: math.MaxInt64, Moves: math.MaxInt64}, true, false, true, false,
+		},
+		"leader, not listed": {
+			Rates{Leader: 10_000, Follower: math.MaxInt64, Moves: math.MaxInt64}, false, true, false, false,
+		},
+		"follower": {
+			Rates{Leader: math.MaxInt64, Follower: 10_000, Moves: math.MaxInt64}, false, true, false, true,
+		},
+		"follower, not listed": {
+			Rates{Leader: math.MaxInt64, Follower: 10_000, Moves: math.MaxInt64}, true, false, false, false,
+		},
 		"neither rate is bound": {NoRates, true, true, false, false},
 	} {
 		t.Run(name, func(t *testing.T) {

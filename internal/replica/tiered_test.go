@@ -27,7 +27,8 @@ func TestTieredReplicasStayOffline(t *testing.T) {
 	}
 	offline := func(when, topic string) {
 		t.Helper()
-		if err := n.produce(topic, batch(1)).Err; err == nil || !strings.Contains(err.Error(), "remote.storage.enable") {
+		if err := n.produce(topic, batch(1)).Err; err == nil ||
+			!strings.Contains(err.Error(), "remote.storage.enable") {
 			t.Fatalf("%s: produce: %v", when, err)
 		}
 		if len(lost) == 0 {
@@ -53,8 +54,9 @@ func TestTieredReplicasStayOffline(t *testing.T) {
 	n.create("moved", 1, 2)
 	setTiered("moved", "true")
 	n.replay(&metadata.PartitionRecord{
-		TopicID: topicID("moved"), Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: 1, LeaderEpoch: 1, PartitionEpoch: 1,
-		Directories: make([]kafka.UUID, 2),
+		TopicID: topicID("moved"), Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: 1, LeaderEpoch: 1,
+		PartitionEpoch: 1,
+		Directories:    make([]kafka.UUID, 2),
 	})
 	offline("assigned", "moved")
 	setTiered("t", "false")

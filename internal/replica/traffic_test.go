@@ -21,7 +21,10 @@ func TestTrafficCounts(t *testing.T) {
 	tr.fetched(&FetchedPartition{Records: log.Data{Length: 50}}, true)
 	tr.fetched(&FetchedPartition{Err: errors.New("no")}, true)
 	tr.fetched(&FetchedPartition{Records: log.Data{Length: 9}}, false)
-	want := Traffic{RecordsIn: 5, BytesIn: 100, BytesRejected: 7, BytesOut: 50, BytesOutFollowers: 9, Produces: 3, ProducesFailed: 1, Fetches: 2, FetchesFailed: 1}
+	want := Traffic{
+		RecordsIn: 5, BytesIn: 100, BytesRejected: 7, BytesOut: 50, BytesOutFollowers: 9, Produces: 3,
+		ProducesFailed: 1, Fetches: 2, FetchesFailed: 1,
+	}
 	if got := tr.read(); got != want {
 		t.Errorf("%+v, want %+v", got, want)
 	}

@@ -16,7 +16,9 @@ import (
 
 // txnBatch is a batch of one record in a transaction.
 func txnBatch(id int64, epoch int16, sequence int32) []byte {
-	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}, Transactional: true})
+	b := record.NewBuilder(record.BuilderOptions{
+		Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}, Transactional: true,
+	})
 	if err := b.Append(1000, nil, []byte("v"), nil); err != nil {
 		panic(err)
 	}
@@ -24,13 +26,18 @@ func txnBatch(id int64, epoch int16, sequence int32) []byte {
 }
 
 func endOf(id int64, epoch int16, commit bool, coordinator int32) []byte {
-	return record.NewEndTxnBatch(record.EndTxnMarker{Commit: commit, ProducerID: id, ProducerEpoch: epoch, CoordinatorEpoch: coordinator}, 1000)
+	return record.NewEndTxnBatch(record.EndTxnMarker{
+		Commit: commit, ProducerID: id, ProducerEpoch: epoch, CoordinatorEpoch: coordinator,
+	}, 1000)
 }
 
 // mark appends a transaction marker as a coordinator would.
 func (n *node) mark(topic string, timeout time.Duration, marker []byte) *DelayedProduce {
 	n.t.Helper()
-	return n.m.Produce(ProduceRequest{Acks: -1, Timeout: timeout, Origin: log.OriginCoordinator, Partitions: []ProducePartition{{Topic: topic, Records: marker}}})
+	return n.m.Produce(ProduceRequest{
+		Acks: -1, Timeout: timeout, Origin: log.OriginCoordinator,
+		Partitions: []ProducePartition{{Topic: topic, Records: marker}},
+	})
 }
 
 // fakeCoordinator is a stub transaction coordinator.
@@ -76,7 +83,8 @@ func TestAdmitTransaction(t *testing.T) {
 	n.elect("led-elsewhere", 2)
 	errOther := errors.New("not part of it")
 	c.responses = func(v TxnVerification) []error { return []error{nil, errOther} }
-	got, err := n.admitted(11, []string{"a", "led-elsewhere", "b", "c", "unknown"}, txnBatch(7, 3, 0), txnBatch(7, 3, 0), txnBatch(7, 3, 0), stamped(1, 0), txnBatch(7, 3, 0))
+	got, err := n.admitted(11, []string{"a", "led-elsewhere", "b", "c", "unknown"}, txnBatch(7, 3, 0),
+		txnBatch(7, 3, 0), txnBatch(7, 3, 0), stamped(1, 0), txnBatch(7, 3, 0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,16 +97,19 @@ func TestAdmitTransaction(t *testing.T) {
 		t.Errorf("asked %+v", c.requested)
 	}
 	c.responses = nil
-	if got, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 1), txnBatch(7, 3, 0)); err != nil || got[0].Err != nil || got[1].Err != nil || got[0].BaseOffset != 1 {
+	if got, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 1), txnBatch(7, 3, 0)); err != nil ||
+		got[0].Err != nil || got[1].Err != nil || got[0].BaseOffset != 1 {
 		t.Errorf("%+v, %v", got, err)
 	}
 	if len(c.requested) != 2 || fmt.Sprint(c.requested[1]) != "{tx 7 3 true [b-0]}" {
 		t.Errorf("asked %+v", c.requested[1:])
 	}
-	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.requested) != 2 {
+	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2),
+		txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.requested) != 2 {
 		t.Errorf("two producers: %v, asked %d times", err, len(c.requested))
 	}
-	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.requested) != 2 {
+	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil ||
+		!errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.requested) != 2 {
 		t.Errorf("fenced: %+v, %v, asked %d times", got, err, len(c.requested))
 	}
 }
@@ -108,7 +119,8 @@ func TestNoCoordinator(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1)
-	if got, err := n.admitted(12, []string{"t"}, txnBatch(7, 3, 0)); err != nil || !errors.Is(got[0].Err, core.ErrTxnUnverified) || n.partition("t").Positions().End != 0 {
+	if got, err := n.admitted(12, []string{"t"}, txnBatch(7, 3, 0)); err != nil ||
+		!errors.Is(got[0].Err, core.ErrTxnUnverified) || n.partition("t").Positions().End != 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -141,7 +153,8 @@ func TestB068_batch_behind_an_abort(t *testing.T) {
 		<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 		return []error{nil}
 	}
-	if got, err := n.admitted(9, []string{"t"}, txnBatch(7, 0, 1)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidTxnState) {
+	if got, err := n.admitted(9, []string{"t"}, txnBatch(7, 0, 1)); err != nil ||
+		!errors.Is(got[0].Err, producer.ErrInvalidTxnState) {
 		t.Errorf("a marker in between: %+v, %v", got, err)
 	}
 	stable("a marker in between", 3)
@@ -155,7 +168,9 @@ func TestMarkersWaitForReplicas(t *testing.T) {
 		n.configs["t"] = TopicConfig{MinISR: 2}
 		n.register(1, 2)
 		n.create("t", 1, 1, 2)
-		d := n.m.Produce(ProduceRequest{Acks: 1, TxnVerified: true, Partitions: []ProducePartition{{Topic: "t", Records: txnBatch(7, 0, 0)}}})
+		d := n.m.Produce(ProduceRequest{
+			Acks: 1, TxnVerified: true, Partitions: []ProducePartition{{Topic: "t", Records: txnBatch(7, 0, 0)}},
+		})
 		if r := d.Results()[0]; r.Err != nil {
 			t.Fatal(r.Err)
 		}
@@ -168,7 +183,9 @@ func TestMarkersWaitForReplicas(t *testing.T) {
 		}
 		fetch := func(offset int64) {
 			res := n.m.Fetch(t.Context(), FetchRequest{ReplicaID: 2, ReplicaEpoch: 20, Version: 17, MaxBytes: 1 << 20,
-				Partitions: []FetchPartition{{Topic: "t", CurrentLeaderEpoch: -1, FetchOffset: offset, LastFetchedEpoch: -1, MaxBytes: 1 << 20}}})
+				Partitions: []FetchPartition{
+					{Topic: "t", CurrentLeaderEpoch: -1, FetchOffset: offset, LastFetchedEpoch: -1, MaxBytes: 1 << 20},
+				}})
 			if res.Partitions[0].Err != nil {
 				t.Fatal(res.Partitions[0].Err)
 			}
@@ -209,7 +226,10 @@ func TestLateTransactions(t *testing.T) {
 		n := newNode(t, func(o *Options) { o.TxnMaxTimeout = time.Minute })
 		n.create("t", 1)
 		write := func(sequence int32) {
-			d := n.m.Produce(ProduceRequest{Acks: 1, TxnVerified: true, Partitions: []ProducePartition{{Topic: "t", Records: txnBatch(7, 0, sequence)}}})
+			d := n.m.Produce(ProduceRequest{
+				Acks: 1, TxnVerified: true,
+				Partitions: []ProducePartition{{Topic: "t", Records: txnBatch(7, 0, sequence)}},
+			})
 			if r := d.Results()[0]; r.Err != nil {
 				t.Fatal(r.Err)
 			}

@@ -20,8 +20,8 @@ type counting struct {
 
 func (c *counting) wake() { c.mu.Lock(); c.n++; c.mu.Unlock() }
 
-// TestWatchesWakeWhenTheirBoundHasPassed: each kind of watch looks at its own position, is woken only above its offset, and
-// not after its removal.
+// TestWatchesWakeWhenTheirBoundHasPassed: each kind of watch looks at its own position, is woken only above its offset,
+// and not after its removal.
 func TestWatchesWakeWhenTheirBoundHasPassed(t *testing.T) {
 	t.Parallel()
 	var l watchList
@@ -34,7 +34,8 @@ func TestWatchesWakeWhenTheirBoundHasPassed(t *testing.T) {
 	check := func(what string, wantEnd, wantHW, wantLSO, wantAny int) {
 		t.Helper()
 		if end.n != wantEnd || hw.n != wantHW || lso.n != wantLSO || any.n != wantAny {
-			t.Errorf("%s: woken %d %d %d %d, want %d %d %d %d", what, end.n, hw.n, lso.n, any.n, wantEnd, wantHW, wantLSO, wantAny)
+			t.Errorf("%s: woken %d %d %d %d, want %d %d %d %d", what, end.n, hw.n, lso.n, any.n, wantEnd, wantHW,
+				wantLSO, wantAny)
 		}
 	}
 	l.passed(core.Positions{End: 9, HighWatermark: 9, LastStable: 9})
@@ -140,8 +141,8 @@ func TestAnAcknowledgementBeforeParkingIsNotMissed(t *testing.T) {
 	}
 }
 
-// TestDeletionBelowADelayedFetch: read_committed is delayed at an open transaction when its records are deleted: the fetch
-// learns at once that its offset is out of range.
+// TestDeletionBelowADelayedFetch: read_committed is delayed at an open transaction when its records are deleted: the
+// fetch learns at once that its offset is out of range.
 func TestDeletionBelowADelayedFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -150,7 +151,9 @@ func TestDeletionBelowADelayedFetch(t *testing.T) {
 		if err := b.Append(1, nil, []byte("v"), nil); err != nil {
 			t.Fatal(err)
 		}
-		d := n.m.Produce(ProduceRequest{Acks: 1, TxnVerified: true, Partitions: []ProducePartition{{Topic: "t", Records: b.Bytes()}}})
+		d := n.m.Produce(ProduceRequest{
+			Acks: 1, TxnVerified: true, Partitions: []ProducePartition{{Topic: "t", Records: b.Bytes()}},
+		})
 		if err := d.Results()[0].Err; err != nil {
 			t.Fatal(err)
 		}

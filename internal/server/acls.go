@@ -32,14 +32,17 @@ func describedACLs(r *network.Request, image *metadata.Image) network.Response {
 	req := r.Msg.(*kmsg.DescribeACLsRequest)
 	resp := req.ResponseKind().(*kmsg.DescribeACLsResponse)
 	filter := controller.ACLFilter{
-		ResourceType: int8(req.ResourceType), ResourceName: req.ResourceName, PatternType: int8(req.ResourcePatternType),
-		Principal: req.Principal, Host: req.Host, Operation: int8(req.Operation), PermissionType: int8(req.PermissionType),
+		ResourceType: int8(req.ResourceType), ResourceName: req.ResourceName,
+		PatternType: int8(req.ResourcePatternType),
+		Principal:   req.Principal, Host: req.Host, Operation: int8(req.Operation),
+		PermissionType: int8(req.PermissionType),
 	}
 	switch {
 	case filter.Unknown():
 		return network.CloseConnection(errUnknownElement)
 	case !authorizeCluster(r, security.Describe):
-		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
+		resp.ErrorCode, resp.ErrorMessage =
+			kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
 		return network.Reply(resp)
 	case !r.HasAuthorizer():
 		resp.ErrorCode, resp.ErrorMessage = kerr.SecurityDisabled.Code, new("No Authorizer is configured on the broker")
@@ -48,13 +51,17 @@ func describedACLs(r *network.Request, image *metadata.Image) network.Response {
 	resp.ErrorMessage = new("")
 	for _, rule := range controller.DescribeACLs(image, filter) {
 		kind, pattern := kmsg.ACLResourceType(rule.ResourceType), kmsg.ACLResourcePatternType(rule.PatternType)
-		if n := len(resp.Resources); n == 0 || resp.Resources[n-1].ResourceType != kind || resp.Resources[n-1].ResourcePatternType != pattern || resp.Resources[n-1].ResourceName != rule.ResourceName {
+		if n := len(resp.Resources); n == 0 || resp.Resources[n-1].ResourceType != kind ||
+			resp.Resources[n-1].ResourcePatternType != pattern ||
+			resp.Resources[n-1].ResourceName != rule.ResourceName {
 			resource := kmsg.NewDescribeACLsResponseResource()
-			resource.ResourceType, resource.ResourcePatternType, resource.ResourceName = kind, pattern, rule.ResourceName
+			resource.ResourceType, resource.ResourcePatternType, resource.ResourceName =
+				kind, pattern, rule.ResourceName
 			resp.Resources = append(resp.Resources, resource)
 		}
 		one := kmsg.NewDescribeACLsResponseResourceACL()
-		one.Principal, one.Host, one.Operation, one.PermissionType = rule.Principal, rule.Host, kmsg.ACLOperation(rule.Operation), kmsg.ACLPermissionType(rule.PermissionType)
+		one.Principal, one.Host, one.Operation, one.PermissionType =
+			rule.Principal, rule.Host, kmsg.ACLOperation(rule.Operation), kmsg.ACLPermissionType(rule.PermissionType)
 		resource := &resp.Resources[len(resp.Resources)-1]
 		resource.ACLs = append(resource.ACLs, one)
 	}
@@ -64,7 +71,10 @@ func describedACLs(r *network.Request, image *metadata.Image) network.Response {
 func (a *ControllerAPI) createACLs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateACLsRequest)
 	for _, c := range req.Creations {
-		rule := controller.ACLFilter{ResourceType: int8(c.ResourceType), PatternType: int8(c.ResourcePatternType), Operation: int8(c.Operation), PermissionType: int8(c.PermissionType)}
+		rule := controller.ACLFilter{
+			ResourceType: int8(c.ResourceType), PatternType: int8(c.ResourcePatternType), Operation: int8(c.Operation),
+			PermissionType: int8(c.PermissionType),
+		}
 		if rule.Unknown() {
 			return nil, errUnknownElement
 		}
@@ -72,7 +82,8 @@ func (a *ControllerAPI) createACLs(r *network.Request) (kmsg.Response, error) {
 	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
-	reply, err := do[controller.CreateACLsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.CreateACLs(at, req) })
+	reply, err := do[controller.CreateACLsReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result { return c.CreateACLs(at, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +113,10 @@ func checkAlterACLs(r *network.Request) error {
 func (a *ControllerAPI) deleteACLs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteACLsRequest)
 	for _, f := range req.Filters {
-		filter := controller.ACLFilter{ResourceType: int8(f.ResourceType), PatternType: int8(f.ResourcePatternType), Operation: int8(f.Operation), PermissionType: int8(f.PermissionType)}
+		filter := controller.ACLFilter{
+			ResourceType: int8(f.ResourceType), PatternType: int8(f.ResourcePatternType), Operation: int8(f.Operation),
+			PermissionType: int8(f.PermissionType),
+		}
 		if filter.Unknown() {
 			return nil, errUnknownElement
 		}
@@ -110,7 +124,8 @@ func (a *ControllerAPI) deleteACLs(r *network.Request) (kmsg.Response, error) {
 	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
-	reply, err := do[controller.DeleteACLsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.DeleteACLs(at, req) })
+	reply, err := do[controller.DeleteACLsReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result { return c.DeleteACLs(at, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -119,8 +134,12 @@ func (a *ControllerAPI) deleteACLs(r *network.Request) (kmsg.Response, error) {
 		result := kmsg.NewDeleteACLsResponseResult()
 		for _, rule := range matched {
 			one := kmsg.NewDeleteACLsResponseResultMatchingACL()
-			one.ResourceType, one.ResourceName, one.ResourcePatternType = kmsg.ACLResourceType(rule.ResourceType), rule.ResourceName, kmsg.ACLResourcePatternType(rule.PatternType)
-			one.Principal, one.Host, one.Operation, one.PermissionType = rule.Principal, rule.Host, kmsg.ACLOperation(rule.Operation), kmsg.ACLPermissionType(rule.PermissionType)
+			one.ResourceType, one.ResourceName, one.ResourcePatternType =
+				kmsg.ACLResourceType(rule.ResourceType), rule.ResourceName,
+				kmsg.ACLResourcePatternType(rule.PatternType)
+			one.Principal, one.Host, one.Operation, one.PermissionType =
+				rule.Principal, rule.Host, kmsg.ACLOperation(rule.Operation),
+				kmsg.ACLPermissionType(rule.PermissionType)
 			result.MatchingACLs = append(result.MatchingACLs, one)
 		}
 		resp.Results = append(resp.Results, result)

@@ -156,7 +156,9 @@ func codeAndMessage(err error) (int16, *string) {
 
 // forwardRest forwards rest to the controller and decodes the response into resp. On failure it returns false and an
 // error response for the whole request.
-func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request, resp kmsg.Response) (failed network.Response, ok bool) {
+func (a *brokerAPI) forwardRest(
+	r *network.Request, rest kmsg.Request, resp kmsg.Response,
+) (failed network.Response, ok bool) {
 	rest.SetVersion(r.Version)
 	resp.SetVersion(r.Version)
 	frame := wire.AppendRequestHeader(nil, r.Key, r.Version, r.CorrelationID, &r.ClientID, rest.IsFlexible())
@@ -175,7 +177,9 @@ func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request, resp kmsg
 }
 
 // preprocess validates the resources as far as possible without the controller.
-func (a *brokerAPI) preprocess(r *network.Request, resources []configResource, ops [][]configOp, validateOnly bool) localResults {
+func (a *brokerAPI) preprocess(
+	r *network.Request, resources []configResource, ops [][]configOp, validateOnly bool,
+) localResults {
 	named := map[configResource]int{}
 	for _, resource := range resources {
 		named[resource]++
@@ -191,7 +195,9 @@ func (a *brokerAPI) preprocess(r *network.Request, resources []configResource, o
 	return found
 }
 
-func (a *brokerAPI) preprocessResource(r *network.Request, resource configResource, ops []configOp, validateOnly bool) error {
+func (a *brokerAPI) preprocessResource(
+	r *network.Request, resource configResource, ops []configOp, validateOnly bool,
+) error {
 	if err := checkOps(ops); err != nil {
 		return err
 	}
@@ -229,7 +235,8 @@ func checkOps(ops []configOp) error {
 		}
 		named[op.name] = true
 		if op.value == nil && op.op != kmsg.IncrementalAlterConfigOpDelete {
-			return describe(kerr.InvalidRequest, "Null value not supported for : %s; use DELETE to restore the default", op.name)
+			return describe(kerr.InvalidRequest, "Null value not supported for : %s; use DELETE to restore the default",
+				op.name)
 		}
 	}
 	return nil
@@ -241,7 +248,8 @@ func (a *brokerAPI) namesThisBroker(name string) error {
 		return describe(kerr.InvalidRequest, "broker id must be a number, not %q", name)
 	}
 	if int32(id) != a.ID {
-		return describe(kerr.InvalidRequest, "broker %d cannot change the configuration of broker %d; send the request to that broker", a.ID, id)
+		return describe(kerr.InvalidRequest,
+			"broker %d cannot change the configuration of broker %d; send the request to that broker", a.ID, id)
 	}
 	return nil
 }
@@ -308,8 +316,11 @@ func (v configView) checkCordoned(broker, name, value string) error {
 		return nil
 	}
 	for _, dir := range config.SplitList(value) {
-		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool { return SameDirectory(dir, path) }) {
-			return describe(kerr.InvalidConfig, "cordoned.log.dirs contains %s, which is not in log.dirs: %s", dir, strings.Join(v.static.LogDirs(), ", "))
+		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool {
+			return SameDirectory(dir, path)
+		}) {
+			return describe(kerr.InvalidConfig, "cordoned.log.dirs contains %s, which is not in log.dirs: %s", dir,
+				strings.Join(v.static.LogDirs(), ", "))
 		}
 	}
 	return nil
@@ -335,9 +346,11 @@ func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
 	case !known:
 		return nil, describe(kerr.InvalidConfig, "Unknown broker config name: %s", name)
 	case def.Scope == config.ReadOnly:
-		return nil, describe(kerr.InvalidRequest, "Cannot update these configs dynamically: %s is read-only and needs a restart of the broker", name)
+		return nil, describe(kerr.InvalidRequest,
+			"Cannot update these configs dynamically: %s is read-only and needs a restart of the broker", name)
 	case def.Scope == config.PerBroker && clusterWide:
-		return nil, describe(kerr.InvalidRequest, "Cannot update these configs at default cluster level, broker id must be specified: %s", name)
+		return nil, describe(kerr.InvalidRequest,
+			"Cannot update these configs at default cluster level, broker id must be specified: %s", name)
 	}
 	return def, nil
 }

@@ -29,7 +29,8 @@ const (
 	forwardable   apiFlags = 1 << iota // accepted in an Envelope (KIP-590)
 	largeResponse                      // see network.Handler.LargeResponse
 	controlPlane                       // see network.Handler.ControlPlane
-	clusterAction                      // requires CLUSTER_ACTION on the cluster; other handlers authorize for themselves
+	// requires CLUSTER_ACTION on the cluster; other handlers authorize for themselves
+	clusterAction
 )
 
 // apiTable lists the Kafka APIs that Stele serves, except ApiVersions, which package network derives from this list.
@@ -180,7 +181,9 @@ func typed[API any, Req kmsg.Request, Resp kmsg.Response](
 }
 
 // handler returns the network handler of a row. Requests wait until opened is closed.
-func (row api) handler(scope wire.Scope, opened <-chan struct{}, handle func(*network.Request) network.Response) network.Handler {
+func (row api) handler(
+	scope wire.Scope, opened <-chan struct{}, handle func(*network.Request) network.Response,
+) network.Handler {
 	return network.Handler{
 		Key: int16(row.key), Scopes: scope,
 		LargeResponse: row.flags&largeResponse != 0,

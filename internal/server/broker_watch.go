@@ -214,7 +214,8 @@ func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 		}
 	}
 	a.node.Logger.Info("broker closed its connection and refuses new connections", "broker", id, "brokerEpoch", epoch)
-	_ = report(func(c *controller.Controller, _ time.Time) { c.BrokerListenerRefused(id) }) // fails only if no longer active
+	// fails only if no longer active
+	_ = report(func(c *controller.Controller, _ time.Time) { c.BrokerListenerRefused(id) })
 }
 
 // connect opens and closes a connection, to learn whether something listens at addr.

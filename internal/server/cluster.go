@@ -19,7 +19,9 @@ const (
 
 // describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
 // tagged field wire.TagLedger.
-func (a *brokerAPI) describeCluster(r *network.Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
+func (a *brokerAPI) describeCluster(
+	r *network.Request, req *kmsg.DescribeClusterRequest,
+) *kmsg.DescribeClusterResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, operationsUnknown
 	resp.EndpointType = brokerEndpoints
@@ -53,7 +55,8 @@ func (a *brokerAPI) describeCluster(r *network.Request, req *kmsg.DescribeCluste
 			continue
 		}
 		b := kmsg.NewDescribeClusterResponseBroker()
-		b.NodeID, b.Host, b.Port, b.Rack, b.IsFenced = id, endpoint.Host, int32(endpoint.Port), registration.Rack, registration.Fenced
+		b.NodeID, b.Host, b.Port, b.Rack, b.IsFenced =
+			id, endpoint.Host, int32(endpoint.Port), registration.Rack, registration.Fenced
 		resp.Brokers = append(resp.Brokers, b)
 		if !registration.Fenced {
 			alive = append(alive, id)

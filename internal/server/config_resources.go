@@ -14,13 +14,18 @@ import (
 
 // listConfigResources lists all brokers and topics, and the groups and client metrics subscriptions that have settings.
 // v0 lists only subscriptions; v1 filters by resource type.
-func (a *brokerAPI) listConfigResources(r *network.Request, req *kmsg.ListConfigResourcesRequest) *kmsg.ListConfigResourcesResponse {
+func (a *brokerAPI) listConfigResources(
+	r *network.Request, req *kmsg.ListConfigResourcesRequest,
+) *kmsg.ListConfigResourcesResponse {
 	resp := req.ResponseKind().(*kmsg.ListConfigResourcesResponse)
 	if !authorizeCluster(r, security.DescribeConfigs) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return resp
 	}
-	kinds := []int8{metadata.ResourceGroup, metadata.ResourceClientMetrics, metadata.ResourceBrokerLogger, metadata.ResourceBroker, metadata.ResourceTopic}
+	kinds := []int8{
+		metadata.ResourceGroup, metadata.ResourceClientMetrics, metadata.ResourceBrokerLogger, metadata.ResourceBroker,
+		metadata.ResourceTopic,
+	}
 	if req.Version == 0 {
 		kinds = []int8{metadata.ResourceClientMetrics}
 	}

@@ -27,12 +27,16 @@ func layers(image *metadata.Image, static *config.Broker, id int32) config.Layer
 
 // describeConfigs returns the settings of topics, groups, client metrics subscriptions and this broker. v1 adds sources
 // and synonyms; v3 adds types and documentation.
-func (a *brokerAPI) describeConfigs(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
+func (a *brokerAPI) describeConfigs(
+	r *network.Request, req *kmsg.DescribeConfigsRequest,
+) *kmsg.DescribeConfigsResponse {
 	return configView{a.image(), a.Config, nodeLoggers{a.ID, a.LogLevel}}.describe(r, req)
 }
 
 // describeConfigs serves DescribeConfigs from the controller's static settings and committed metadata.
-func (a *ControllerAPI) describeConfigs(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
+func (a *ControllerAPI) describeConfigs(
+	r *network.Request, req *kmsg.DescribeConfigsRequest,
+) *kmsg.DescribeConfigsResponse {
 	return configView{a.host.Committed(), a.node.Config, nodeLoggers{a.node.ID, a.node.LogLevel}}.describe(r, req)
 }
 
@@ -79,7 +83,9 @@ type describedError struct {
 func (e *describedError) Error() string { return e.message }
 func (e *describedError) Unwrap() error { return e.code }
 
-func (v configView) entries(r *network.Request, requested *kmsg.DescribeConfigsRequestResource) ([]config.Entry, error) {
+func (v configView) entries(
+	r *network.Request, requested *kmsg.DescribeConfigsRequestResource,
+) ([]config.Entry, error) {
 	stored := func(kind int8) map[string]string {
 		return v.image.Config(metadata.ConfigResource{Type: kind, Name: requested.ResourceName})
 	}
@@ -114,10 +120,13 @@ func (v configView) entries(r *network.Request, requested *kmsg.DescribeConfigsR
 		}
 		id, err := strconv.ParseInt(requested.ResourceName, 10, 32)
 		if err != nil {
-			return nil, describe(kerr.InvalidRequest, "Broker id must be an integer, but it is: %s", requested.ResourceName)
+			return nil, describe(kerr.InvalidRequest, "Broker id must be an integer, but it is: %s",
+				requested.ResourceName)
 		}
 		if int32(id) != v.loggers.id {
-			return nil, describe(kerr.InvalidRequest, "Unexpected broker id, expected %d or empty string, but received %s; ask that node", v.loggers.id, requested.ResourceName)
+			return nil, describe(kerr.InvalidRequest,
+				"Unexpected broker id, expected %d or empty string, but received %s; ask that node", v.loggers.id,
+				requested.ResourceName)
 		}
 		return layers(v.image, v.static, v.loggers.id).DescribeBroker(), nil
 	case kmsg.ConfigResourceTypeBrokerLogger:

@@ -15,12 +15,15 @@ import (
 
 // servesConsumerGroups reports whether both group.version and this broker's settings enable KIP-848 groups.
 func (a *brokerAPI) servesConsumerGroups() bool {
-	return a.image().Feature(metadata.FeatureGroup) >= 1 && slices.Contains(a.Config.List("group.coordinator.rebalance.protocols"), group.ConsumerType)
+	return a.image().Feature(metadata.FeatureGroup) >= 1 &&
+		slices.Contains(a.Config.List("group.coordinator.rebalance.protocols"), group.ConsumerType)
 }
 
 // consumerGroupHeartbeat handles a KIP-848 member's join, heartbeat or leave. v1 adds regular expressions and
 // client-generated member ids.
-func (a *brokerAPI) consumerGroupHeartbeat(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) *kmsg.ConsumerGroupHeartbeatResponse {
+func (a *brokerAPI) consumerGroupHeartbeat(
+	r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest,
+) *kmsg.ConsumerGroupHeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupHeartbeatResponse)
 	reply, err := a.heartbeatConsumer(r, req)
 	if err == nil {
@@ -30,7 +33,8 @@ func (a *brokerAPI) consumerGroupHeartbeat(r *network.Request, req *kmsg.Consume
 		resp.ErrorCode, resp.ErrorMessage = errorCode(err), messageOf(err)
 		return resp
 	}
-	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = &reply.MemberID, reply.Epoch, int32(reply.Interval.Milliseconds())
+	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis =
+		&reply.MemberID, reply.Epoch, int32(reply.Interval.Milliseconds())
 	if reply.HasAssignment {
 		assignment := kmsg.NewConsumerGroupHeartbeatResponseAssignment()
 		assignment.Topics = []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{}
@@ -44,7 +48,9 @@ func (a *brokerAPI) consumerGroupHeartbeat(r *network.Request, req *kmsg.Consume
 	return resp
 }
 
-func (a *brokerAPI) heartbeatConsumer(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
+func (a *brokerAPI) heartbeatConsumer(
+	r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest,
+) (*group.ConsumerHeartbeatReply, error) {
 	if !a.servesConsumerGroups() {
 		return nil, kerr.UnsupportedVersion
 	}
@@ -57,7 +63,9 @@ func (a *brokerAPI) heartbeatConsumer(r *network.Request, req *kmsg.ConsumerGrou
 		}
 	}
 	mayDescribe := func(topic string) bool { return authorizeTopic(r, security.Describe, topic) }
-	return a.Groups.ConsumerGroupHeartbeat(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), MayDescribe: mayDescribe}, req)
+	return a.Groups.ConsumerGroupHeartbeat(r.Context(), group.RequestContext{
+		ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), MayDescribe: mayDescribe,
+	}, req)
 }
 
 // messageOf returns the error message to send with err's code.
@@ -71,7 +79,9 @@ func messageOf(err error) *string {
 }
 
 // consumerGroupDescribe describes KIP-848 groups. v1 adds the member type.
-func (a *brokerAPI) consumerGroupDescribe(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest) *kmsg.ConsumerGroupDescribeResponse {
+func (a *brokerAPI) consumerGroupDescribe(
+	r *network.Request, req *kmsg.ConsumerGroupDescribeRequest,
+) *kmsg.ConsumerGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
 	for _, id := range req.Groups {
 		out := kmsg.NewConsumerGroupDescribeResponseGroup()
@@ -94,7 +104,9 @@ func (a *brokerAPI) consumerGroupDescribe(r *network.Request, req *kmsg.Consumer
 	return resp
 }
 
-func (a *brokerAPI) describeConsumerGroup(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
+func (a *brokerAPI) describeConsumerGroup(
+	r *network.Request, req *kmsg.ConsumerGroupDescribeRequest, out *kmsg.ConsumerGroupDescribeResponseGroup,
+) error {
 	switch {
 	case !a.servesConsumerGroups():
 		return kerr.UnsupportedVersion
@@ -110,7 +122,8 @@ func (a *brokerAPI) describeConsumerGroup(r *network.Request, req *kmsg.Consumer
 	if err != nil {
 		return err
 	}
-	out.State, out.Epoch, out.AssignmentEpoch, out.AssignorName = described.State, described.Epoch, described.TargetEpoch, described.Assignor
+	out.State, out.Epoch, out.AssignmentEpoch, out.AssignorName =
+		described.State, described.Epoch, described.TargetEpoch, described.Assignor
 	for _, m := range described.Members {
 		for _, list := range [][]group.DescribedTopic{m.Assigned, m.Target} {
 			for _, t := range list {
@@ -124,14 +137,16 @@ func (a *brokerAPI) describeConsumerGroup(r *network.Request, req *kmsg.Consumer
 		member.ClientID, member.ClientHost = m.ClientID, m.ClientHost
 		member.SubscribedTopics = append([]string{}, m.Topics...)
 		member.SubscribedTopicRegex = &m.Regex
-		member.Assignment.TopicPartitions, member.TargetAssignment.TopicPartitions = describedPartitions(m.Assigned), describedPartitions(m.Target)
+		member.Assignment.TopicPartitions, member.TargetAssignment.TopicPartitions =
+			describedPartitions(m.Assigned), describedPartitions(m.Target)
 		if member.MemberType = 1; m.SpeaksClassic {
 			member.MemberType = 0
 		}
 		out.Members = append(out.Members, member)
 	}
 	if req.IncludeAuthorizedOperations {
-		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: out.Group}, groupOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: out.Group},
+			groupOperations)
 	}
 	return nil
 }

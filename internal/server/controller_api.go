@@ -113,7 +113,9 @@ func (a *ControllerAPI) respond(r *network.Request, handle controllerHandler) ne
 // Administrative requests enter the controller's queue one at a time. They run on the goroutine that drives raft, and a
 // batch of large ones would delay its heartbeats until another controller is elected. The slot is not held while the
 // records are replicated.
-func do[T any](a *ControllerAPI, r *network.Request, request func(c *controller.Controller, at controller.At) controller.Result) (T, error) {
+func do[T any](
+	a *ControllerAPI, r *network.Request, request func(c *controller.Controller, at controller.At) controller.Result,
+) (T, error) {
 	var none T
 	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
@@ -138,7 +140,10 @@ func do[T any](a *ControllerAPI, r *network.Request, request func(c *controller.
 
 // doCharged is like do, but charges the client's controller mutation quota (KIP-599). From version strictSince,
 // mutations above the quota are rejected. throttle is in milliseconds.
-func doCharged[T any](a *ControllerAPI, r *network.Request, strictSince int16, request func(c *controller.Controller, at controller.At) controller.Result) (reply T, throttle int32, err error) {
+func doCharged[T any](
+	a *ControllerAPI, r *network.Request, strictSince int16,
+	request func(c *controller.Controller, at controller.At) controller.Result,
+) (reply T, throttle int32, err error) {
 	var result controller.Result
 	reply, err = do[T](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		at.Client = &controller.Client{User: r.Principal.Name, ID: r.ClientID, Strict: r.Version >= strictSince}
@@ -155,7 +160,8 @@ func doCharged[T any](a *ControllerAPI, r *network.Request, strictSince int16, r
 // Requests from brokers and controllers get no timeout, because their senders enforce one.
 func withRequestTimeout(r *network.Request) (context.Context, context.CancelFunc) {
 	switch r.Msg.(type) {
-	case *kmsg.BrokerRegistrationRequest, *kmsg.BrokerHeartbeatRequest, *kmsg.AlterPartitionRequest, *kmsg.AllocateProducerIDsRequest,
+	case *kmsg.BrokerRegistrationRequest, *kmsg.BrokerHeartbeatRequest, *kmsg.AlterPartitionRequest,
+		*kmsg.AllocateProducerIDsRequest,
 		*kmsg.AssignReplicasToDirsRequest, *kmsg.ControllerRegistrationRequest:
 		return context.WithCancel(r.Context())
 	}

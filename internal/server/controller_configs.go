@@ -31,9 +31,10 @@ func (a *ControllerAPI) incrementalAlterConfigs(r *network.Request) (kmsg.Respon
 		}
 		resp.Resources = append(resp.Resources, response)
 	}
-	reply, err := do[controller.AlterConfigsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.IncrementalAlterConfigs(at, &allowed)
-	})
+	reply, err := do[controller.AlterConfigsReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.IncrementalAlterConfigs(at, &allowed)
+		})
 	applyOutcomes(resp.Resources, indexes, reply.Resources)
 	return resp, err
 }
@@ -77,9 +78,10 @@ func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) 
 		}
 		results = append(results, response)
 	}
-	reply, err := do[controller.AlterConfigsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AlterConfigs(at, &allowed)
-	})
+	reply, err := do[controller.AlterConfigsReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterConfigs(at, &allowed)
+		})
 	applyOutcomes(results, indexes, reply.Resources)
 	return alterConfigsResponse(req, results), err
 }

@@ -16,12 +16,13 @@ import (
 func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerRegistrationRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerRegistrationResponse)
-	reply, err := do[controller.RegisterBrokerReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		if req.BrokerID == a.node.OwnBroker {
-			c.BrokerConnectionLost(at.Now, req.BrokerID)
-		}
-		return c.RegisterBroker(at, req)
-	})
+	reply, err := do[controller.RegisterBrokerReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			if req.BrokerID == a.node.OwnBroker {
+				c.BrokerConnectionLost(at.Now, req.BrokerID)
+			}
+			return c.RegisterBroker(at, req)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -33,10 +34,11 @@ func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error
 func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerHeartbeatRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)
-	reply, err := do[controller.HeartbeatReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, wire.FullDirectories(req))
-		return c.Heartbeat(at, req)
-	})
+	reply, err := do[controller.HeartbeatReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, wire.FullDirectories(req))
+			return c.Heartbeat(at, req)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +50,8 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 func (a *ControllerAPI) alterPartition(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionRequest)
 	resp := req.ResponseKind().(*kmsg.AlterPartitionResponse)
-	reply, err := do[controller.AlterPartitionReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.AlterPartition(at, req) })
+	reply, err := do[controller.AlterPartitionReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result { return c.AlterPartition(at, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -60,8 +63,10 @@ func (a *ControllerAPI) alterPartition(r *network.Request) (kmsg.Response, error
 		}
 		p := kmsg.NewAlterPartitionResponseTopicPartition()
 		p.Partition, p.ErrorCode = altered.Partition, faultCode(altered.Err)
-		if s := altered.State; s != nil && (altered.Err == nil || errors.Is(altered.Err, controller.ErrNewLeaderElected)) {
-			p.LeaderID, p.LeaderEpoch, p.ISR, p.LeaderRecoveryState, p.PartitionEpoch = s.Leader, s.LeaderEpoch, s.ISR, s.RecoveryState, s.PartitionEpoch
+		if s := altered.State; s != nil &&
+			(altered.Err == nil || errors.Is(altered.Err, controller.ErrNewLeaderElected)) {
+			p.LeaderID, p.LeaderEpoch, p.ISR, p.LeaderRecoveryState, p.PartitionEpoch =
+				s.Leader, s.LeaderEpoch, s.ISR, s.RecoveryState, s.PartitionEpoch
 		}
 		topic := &resp.Topics[len(resp.Topics)-1]
 		topic.Partitions = append(topic.Partitions, p)
@@ -72,9 +77,10 @@ func (a *ControllerAPI) alterPartition(r *network.Request) (kmsg.Response, error
 func (a *ControllerAPI) allocateProducerIDs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AllocateProducerIDsRequest)
 	resp := req.ResponseKind().(*kmsg.AllocateProducerIDsResponse)
-	reply, err := do[controller.AllocateProducerIDsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AllocateProducerIDs(at, req)
-	})
+	reply, err := do[controller.AllocateProducerIDsReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AllocateProducerIDs(at, req)
+		})
 	resp.ProducerIDStart, resp.ProducerIDLen = reply.Start, reply.Length
 	return resp, err
 }
@@ -82,9 +88,10 @@ func (a *ControllerAPI) allocateProducerIDs(r *network.Request) (kmsg.Response, 
 func (a *ControllerAPI) assignReplicasToDirs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AssignReplicasToDirsRequest)
 	resp := req.ResponseKind().(*kmsg.AssignReplicasToDirsResponse)
-	reply, err := do[controller.AssignReplicasReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AssignReplicasToDirs(at, req)
-	})
+	reply, err := do[controller.AssignReplicasReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AssignReplicasToDirs(at, req)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -110,9 +117,10 @@ func (a *ControllerAPI) assignReplicasToDirs(r *network.Request) (kmsg.Response,
 
 func (a *ControllerAPI) registerController(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ControllerRegistrationRequest)
-	_, err := a.host.Do(r.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-		return c.RegisterController(controller.At{Now: now, Next: next}, req), nil
-	})
+	_, err := a.host.Do(r.Context(),
+		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+			return c.RegisterController(controller.At{Now: now, Next: next}, req), nil
+		})
 	return req.ResponseKind(), err
 }
 

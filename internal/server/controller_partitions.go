@@ -19,7 +19,8 @@ func (a *ControllerAPI) electLeaders(r *network.Request) (kmsg.Response, error) 
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := do[controller.ElectLeadersReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.ElectLeaders(at, req) })
+	reply, err := do[controller.ElectLeadersReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result { return c.ElectLeaders(at, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -44,9 +45,10 @@ func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, e
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := do[controller.AlterReassignmentsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AlterPartitionAssignments(at, req)
-	})
+	reply, err := do[controller.AlterReassignmentsReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterPartitionAssignments(at, req)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -72,9 +74,10 @@ func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, er
 	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := a.host.Do(r.Context(), func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
-		return controller.Result{Reply: c.ListPartitionReassignments(req)}, nil
-	})
+	reply, err := a.host.Do(r.Context(),
+		func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
+			return controller.Result{Reply: c.ListPartitionReassignments(req)}, nil
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -100,9 +103,10 @@ func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, err
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	_, err := a.host.Do(r.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-		return c.UnregisterBroker(controller.At{Now: now, Next: next}, req.BrokerID), nil
-	})
+	_, err := a.host.Do(r.Context(),
+		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+			return c.UnregisterBroker(controller.At{Now: now, Next: next}, req.BrokerID), nil
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -115,10 +119,13 @@ func (a *ControllerAPI) unregisterController(r *network.Request) (kmsg.Response,
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	votes := slices.ContainsFunc(a.host.Status().Voters, func(v quorum.Voter) bool { return v.VoterID == req.ControllerID })
-	_, err := a.host.Do(r.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-		return c.UnregisterController(controller.At{Now: now, Next: next}, req.ControllerID, votes), nil
+	votes := slices.ContainsFunc(a.host.Status().Voters, func(v quorum.Voter) bool {
+		return v.VoterID == req.ControllerID
 	})
+	_, err := a.host.Do(r.Context(),
+		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+			return c.UnregisterController(controller.At{Now: now, Next: next}, req.ControllerID, votes), nil
+		})
 	if err != nil {
 		return nil, err
 	}

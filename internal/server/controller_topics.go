@@ -20,9 +20,10 @@ func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) 
 	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
 		return !everything && !authorizeTopic(r, security.Create, t.Topic)
 	})
-	reply, throttle, err := doCharged[controller.CreateTopicsReply](a, r, 6, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.CreateTopics(at, &allowed)
-	})
+	reply, throttle, err := doCharged[controller.CreateTopicsReply](a, r, 6,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.CreateTopics(at, &allowed)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +36,8 @@ func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) 
 		name := req.Topics[i].Topic
 		if !everything && !authorizeTopic(r, security.Create, name) {
 			t := kmsg.NewCreateTopicsResponseTopic()
-			t.Topic, t.ErrorCode, t.NumPartitions, t.ReplicationFactor = name, kerr.TopicAuthorizationFailed.Code, -1, -1
+			t.Topic, t.ErrorCode, t.NumPartitions, t.ReplicationFactor =
+				name, kerr.TopicAuthorizationFailed.Code, -1, -1
 			resp.Topics = append(resp.Topics, t)
 		}
 	}
@@ -44,7 +46,8 @@ func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) 
 
 func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.CreateTopicsResponseTopic {
 	t := kmsg.NewCreateTopicsResponseTopic()
-	t.Topic, t.NumPartitions, t.ReplicationFactor, t.Configs = created.Name, -1, -1, []kmsg.CreateTopicsResponseTopicConfig{}
+	t.Topic, t.NumPartitions, t.ReplicationFactor, t.Configs =
+		created.Name, -1, -1, []kmsg.CreateTopicsResponseTopicConfig{}
 	if created.Err != nil {
 		t.ErrorCode, t.ErrorMessage = faultCode(created.Err), faultMessage(created.Err)
 		return t
@@ -59,7 +62,8 @@ func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.Cre
 	t.Configs = make([]kmsg.CreateTopicsResponseTopicConfig, 0, len(configs))
 	for _, entry := range configs {
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
-		c.Name, c.Value, c.ReadOnly, c.Source, c.IsSensitive = entry.Name, entry.Value, entry.ReadOnly, int8(entry.Source), entry.Sensitive
+		c.Name, c.Value, c.ReadOnly, c.Source, c.IsSensitive =
+			entry.Name, entry.Value, entry.ReadOnly, int8(entry.Source), entry.Sensitive
 		t.Configs = append(t.Configs, c)
 	}
 	return t
@@ -98,9 +102,10 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 			allowed.Topics = append(allowed.Topics, t)
 		}
 	}
-	reply, throttle, err := doCharged[controller.DeleteTopicsReply](a, r, 5, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.DeleteTopics(at, &allowed)
-	})
+	reply, throttle, err := doCharged[controller.DeleteTopicsReply](a, r, 5,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.DeleteTopics(at, &allowed)
+		})
 	if err != nil {
 		if protocolError(err) == kerr.TopicDeletionDisabled && req.Version < 3 {
 			err = kerr.InvalidRequest
@@ -110,7 +115,8 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 	resp.ThrottleMillis = throttle
 	for _, deleted := range reply.Topics {
 		t := kmsg.NewDeleteTopicsResponseTopic()
-		if t.Topic, t.TopicID = textOrNil(deleted.Name), deleted.TopicID; t.TopicID == [16]byte{} && protocolError(deleted.Err) != kerr.InvalidRequest {
+		if t.Topic, t.TopicID = textOrNil(deleted.Name), deleted.TopicID; t.TopicID == [16]byte{} &&
+			protocolError(deleted.Err) != kerr.InvalidRequest {
 			t.Topic = &deleted.Name // requested by name, possibly an empty one
 		}
 		t.ErrorCode, t.ErrorMessage = faultCode(deleted.Err), faultMessage(deleted.Err)
@@ -123,10 +129,13 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 func (a *ControllerAPI) createPartitions(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreatePartitionsRequest)
 	allowed := *req
-	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool { return !authorizeTopic(r, security.Alter, t.Topic) })
-	reply, throttle, err := doCharged[controller.CreatePartitionsReply](a, r, 3, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.CreatePartitions(at, &allowed)
+	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool {
+		return !authorizeTopic(r, security.Alter, t.Topic)
 	})
+	reply, throttle, err := doCharged[controller.CreatePartitionsReply](a, r, 3,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.CreatePartitions(at, &allowed)
+		})
 	if err != nil {
 		return nil, err
 	}

@@ -23,10 +23,17 @@ func (a *ControllerAPI) addVoter(r *network.Request) (kmsg.Response, error) {
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(req.Listeners, func(l kmsg.AddRaftVoterRequestListener) bool { return l.Name == r.Listener }) {
-		return nil, &controller.Error{Err: controller.ErrInvalidRequest, Message: "the voter has no endpoint for listener " + r.Listener}
+	if !slices.ContainsFunc(req.Listeners, func(l kmsg.AddRaftVoterRequestListener) bool {
+		return l.Name == r.Listener
+	}) {
+		return nil, &controller.Error{
+			Err: controller.ErrInvalidRequest, Message: "the voter has no endpoint for listener " + r.Listener,
+		}
 	}
-	voter := quorum.Voter{VoterID: req.VoterID, VoterDirectoryID: req.VoterDirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
+	voter := quorum.Voter{
+		VoterID: req.VoterID, VoterDirectoryID: req.VoterDirectoryID,
+		KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1},
+	}
 	for _, l := range req.Listeners {
 		voter.Endpoints = append(voter.Endpoints, metadata.VoterEndpoint{Name: l.Name, Host: l.Host, Port: l.Port})
 	}
@@ -66,7 +73,9 @@ func (a *ControllerAPI) mayChangeVoters(r *network.Request, clusterID *string, i
 	case !a.host.Status().Active:
 		return quorum.ErrNotLeaderOrFollower
 	case id < 0 || dir == kafka.UUID{}:
-		return &controller.Error{Err: controller.ErrInvalidRequest, Message: "a voter requires a node id and a directory id"}
+		return &controller.Error{
+			Err: controller.ErrInvalidRequest, Message: "a voter requires a node id and a directory id",
+		}
 	}
 	return nil
 }

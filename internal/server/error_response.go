@@ -56,7 +56,8 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 		resp := req.ResponseKind().(*kmsg.AlterConfigsResponse)
 		for _, resource := range req.Resources {
 			t := kmsg.NewAlterConfigsResponseResource()
-			t.ResourceType, t.ResourceName, t.ErrorCode, t.ErrorMessage = resource.ResourceType, resource.ResourceName, code, message
+			t.ResourceType, t.ResourceName, t.ErrorCode, t.ErrorMessage =
+				resource.ResourceType, resource.ResourceName, code, message
 			resp.Resources = append(resp.Resources, t)
 		}
 		return resp
@@ -64,7 +65,8 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 		resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 		for _, resource := range req.Resources {
 			t := kmsg.NewIncrementalAlterConfigsResponseResource()
-			t.ResourceType, t.ResourceName, t.ErrorCode, t.ErrorMessage = resource.ResourceType, resource.ResourceName, code, message
+			t.ResourceType, t.ResourceName, t.ErrorCode, t.ErrorMessage =
+				resource.ResourceType, resource.ResourceName, code, message
 			resp.Resources = append(resp.Resources, t)
 		}
 		return resp
@@ -155,7 +157,8 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 	case *kmsg.UnregisterControllerResponse:
 		resp.ErrorCode, resp.ErrorMessage = code, message
 	case *kmsg.CreateDelegationTokenResponse:
-		resp.ErrorCode, resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp, resp.HMAC = code, -1, -1, -1, []byte{}
+		resp.ErrorCode, resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp, resp.HMAC =
+			code, -1, -1, -1, []byte{}
 	case *kmsg.RenewDelegationTokenResponse:
 		resp.ErrorCode, resp.ExpiryTimestamp = code, -1
 	case *kmsg.ExpireDelegationTokenResponse:

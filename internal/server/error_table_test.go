@@ -25,7 +25,8 @@ func TestEveryNamedErrorHasACode(t *testing.T) {
 			t.Errorf("%s: %d errors found", dir, len(names))
 		}
 		for _, name := range names {
-			if qualified := path.Base(dir) + "." + name[1]; !strings.Contains(string(table), qualified) && !inside[qualified] {
+			if qualified := path.Base(dir) + "." + name[1]; !strings.Contains(string(table), qualified) &&
+				!inside[qualified] {
 				t.Errorf("%s has no code", qualified)
 			}
 		}

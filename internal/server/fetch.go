@@ -65,11 +65,14 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 }
 
 // fetch fills resp. The segment files that it refers to stay valid until release is called.
-func (a *brokerAPI) fetch(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
+func (a *brokerAPI) fetch(
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext,
+) (release func()) {
 	targets, rejected := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
-		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes), MaxWait: time.Duration(req.MaxWaitMillis) * time.Millisecond,
+		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
+		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
 		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
 	}
 	if len(rejected) > 0 {
@@ -94,7 +97,9 @@ func sessionErrorCode(err error) int16 {
 
 // admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
 // by target index.
-func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
+func (a *brokerAPI) admitFetch(
+	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
+) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
 	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
 	rejected := map[int]error{}
@@ -124,8 +129,11 @@ func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, sessi
 				continue
 			}
 			admitted = append(admitted, replica.FetchPartition{
-				Topic: name, TopicID: kafka.UUID(t.topicID), Partition: t.partition, CurrentLeaderEpoch: t.currentLeaderEpoch,
-				FetchOffset: t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch, LogStartOffset: t.logStartOffset, MaxBytes: int(t.maxBytes),
+				Topic: name, TopicID: kafka.UUID(t.topicID), Partition: t.partition,
+				CurrentLeaderEpoch: t.currentLeaderEpoch,
+				FetchOffset:        t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch,
+				LogStartOffset: t.logStartOffset,
+				MaxBytes:       int(t.maxBytes),
 			})
 		}
 	}
@@ -143,7 +151,10 @@ func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
 }
 
 // fetchResponse builds the response, grouping consecutive partitions of the same topic.
-func (a *brokerAPI) fetchResponse(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, rejected map[int]error, result *replica.FetchResult) {
+func (a *brokerAPI) fetchResponse(
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, rejected map[int]error,
+	result *replica.FetchResult,
+) {
 	resp.SessionID = session.sessionID
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0
@@ -160,8 +171,9 @@ func (a *brokerAPI) fetchResponse(r *network.Request, req *kmsg.FetchRequest, re
 			next++
 		}
 		seen := fetched{
-			key: t.fetchKey, bytes: p.Range.Length, failed: p.ErrorCode != 0, highWatermark: p.HighWatermark, logStartOffset: p.LogStartOffset,
-			redirected: p.PreferredReadReplica >= 0 || p.DivergingEpoch.Epoch >= 0,
+			key: t.fetchKey, bytes: p.Range.Length, failed: p.ErrorCode != 0, highWatermark: p.HighWatermark,
+			logStartOffset: p.LogStartOffset,
+			redirected:     p.PreferredReadReplica >= 0 || p.DivergingEpoch.Epoch >= 0,
 		}
 		if !session.include(seen) {
 			continue
@@ -185,7 +197,9 @@ func emptyFetchPartition(partition int32) wire.FetchResponsePartition {
 	return p
 }
 
-func fillFetchPartition(p *wire.FetchResponsePartition, f *replica.FetchedPartition, req *kmsg.FetchRequest, endpoints *leaderEndpoints) {
+func fillFetchPartition(
+	p *wire.FetchResponsePartition, f *replica.FetchedPartition, req *kmsg.FetchRequest, endpoints *leaderEndpoints,
+) {
 	p.HighWatermark, p.LastStableOffset, p.LogStartOffset = f.HighWatermark, f.LastStableOffset, f.LogStartOffset
 	p.PreferredReadReplica = f.PreferredReadReplica
 	if f.Err != nil {

@@ -89,7 +89,9 @@ type fetchSessions struct {
 }
 
 func newFetchSessions(slots, maxMemory int, now func() time.Time) *fetchSessions {
-	return &fetchSessions{slots: slots, maxMemory: maxMemory, evictAfter: 2 * time.Minute, now: now, sessions: map[int32]*fetchSession{}}
+	return &fetchSessions{
+		slots: slots, maxMemory: maxMemory, evictAfter: 2 * time.Minute, now: now, sessions: map[int32]*fetchSession{},
+	}
 }
 
 // fetchContext holds the partitions and the session of one Fetch request.
@@ -143,7 +145,8 @@ func targetsOf(req *kmsg.FetchRequest, byID bool) []fetchTarget {
 
 func targetOf(topic *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition, byID bool) fetchTarget {
 	t := fetchTarget{
-		fetchKey: fetchKey{partition: p.Partition}, currentLeaderEpoch: p.CurrentLeaderEpoch, fetchOffset: p.FetchOffset,
+		fetchKey: fetchKey{partition: p.Partition}, currentLeaderEpoch: p.CurrentLeaderEpoch,
+		fetchOffset:      p.FetchOffset,
 		lastFetchedEpoch: p.LastFetchedEpoch, logStartOffset: p.LogStartOffset, maxBytes: p.PartitionMaxBytes,
 	}
 	if byID {

@@ -60,7 +60,8 @@ func TestFetchSessionEviction(t *testing.T) {
 	}
 	follower := open(t, c, 2, 1)
 	if follower == 0 || alive(c, small) || !alive(c, large) {
-		t.Fatalf("a follower got session %d; the small consumer lives: %t, the large one: %t", follower, alive(c, small), alive(c, large))
+		t.Fatalf("a follower got session %d; the small consumer lives: %t, the large one: %t", follower,
+			alive(c, small), alive(c, large))
 	}
 	now = now.Add(90 * time.Second)
 	for _, id := range []int32{large, follower} {
@@ -126,12 +127,15 @@ func TestFetchSessionReturnsOnlyChanges(t *testing.T) {
 		want bool
 	}{
 		{base, true}, {base, false},
-		{changed(func(f *fetched) { f.highWatermark = 6 }), true}, {changed(func(f *fetched) { f.highWatermark = 6 }), false},
+		{changed(func(f *fetched) { f.highWatermark = 6 }), true},
+		{changed(func(f *fetched) { f.highWatermark = 6 }), false},
 		{base, true},
 		{changed(func(f *fetched) { f.logStartOffset = 1 }), true}, {base, true},
 		{changed(func(f *fetched) { f.bytes = 9 }), true}, {base, false},
-		{changed(func(f *fetched) { f.redirected = true }), true}, {changed(func(f *fetched) { f.redirected = true }), true}, {base, false},
-		{changed(func(f *fetched) { f.failed, f.highWatermark = true, -1 }), true}, {changed(func(f *fetched) { f.failed, f.highWatermark = true, -1 }), true},
+		{changed(func(f *fetched) { f.redirected = true }), true},
+		{changed(func(f *fetched) { f.redirected = true }), true}, {base, false},
+		{changed(func(f *fetched) { f.failed, f.highWatermark = true, -1 }), true},
+		{changed(func(f *fetched) { f.failed, f.highWatermark = true, -1 }), true},
 		{base, true}, {base, false},
 		// Recovery from an error counts as a change.
 		{changed(func(f *fetched) { f.failed = true }), true}, {base, true}, {base, false},
@@ -156,7 +160,9 @@ func TestHighWatermarkIsResentAfterFollowerTruncation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := ctx.include(fetched{key: fetchKey{topicID: [16]byte{1}}, highWatermark: 5, redirected: step.diverging}); got != step.want {
+		if got := ctx.include(fetched{
+			key: fetchKey{topicID: [16]byte{1}}, highWatermark: 5, redirected: step.diverging,
+		}); got != step.want {
 			t.Errorf("step %d: named %t, want %t", i, got, step.want)
 		}
 	}

@@ -30,7 +30,9 @@ func (a *brokerAPI) forward(r *network.Request) network.Response {
 	}
 	frame := kbin.AppendInt32(make([]byte, 0, 4+len(response)), int32(len(response)))
 	frame = append(frame, response...)
-	return network.ReplySegments(wire.Segments{List: []wire.Segment{{Bytes: frame}}, Total: len(frame)}, nil).Muting(mutationThrottle(r, response))
+	return network.ReplySegments(wire.Segments{
+		List: []wire.Segment{{Bytes: frame}}, Total: len(frame),
+	}, nil).Muting(mutationThrottle(r, response))
 }
 
 // mutationThrottle returns the throttle time of an encoded response to an API under the controller mutation quota. It

@@ -33,7 +33,8 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 			kept.Topic, kept.TopicID = known.Name, known.ID
 		}
 		for k := range topic.Partitions {
-			err := a.admitOffset(r, req.Version >= offsetsByID, topic.Topic, known, found, topic.Partitions[k].Partition)
+			err := a.admitOffset(r, req.Version >= offsetsByID, topic.Topic, known, found,
+				topic.Partitions[k].Partition)
 			if !groupAllowed {
 				err = kerr.GroupAuthorizationFailed
 			}
@@ -72,7 +73,9 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 
 // admitOffset returns an error unless the partition exists and the client may read it. known and found are the result
 // of topicByIDOrName.
-func (a *brokerAPI) admitOffset(r *network.Request, byID bool, name string, known *metadata.Topic, found bool, partition int32) error {
+func (a *brokerAPI) admitOffset(
+	r *network.Request, byID bool, name string, known *metadata.Topic, found bool, partition int32,
+) error {
 	if byID {
 		if !found {
 			return kerr.UnknownTopicID
@@ -120,7 +123,9 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 	if req.Version >= 8 {
 		for i := range req.Groups {
 			requested := &req.Groups[i]
-			fetched := a.fetchGroup(r, req, requested.Group, &group.Fetcher{MemberID: requested.MemberID, Epoch: requested.MemberEpoch}, requested.Topics == nil, requested.Topics)
+			fetched := a.fetchGroup(r, req, requested.Group, &group.Fetcher{
+				MemberID: requested.MemberID, Epoch: requested.MemberEpoch,
+			}, requested.Topics == nil, requested.Topics)
 			out := kmsg.NewOffsetFetchResponseGroup()
 			out.Group, out.ErrorCode, out.Topics = requested.Group, fetched.code, fetched.topics
 			if !r.Reserve(&out) {
@@ -147,7 +152,8 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 		out.Topic = topic.Topic
 		for _, p := range topic.Partitions {
 			partition := kmsg.NewOffsetFetchResponseTopicPartition()
-			partition.Partition, partition.Offset, partition.LeaderEpoch, partition.Metadata, partition.ErrorCode = p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode
+			partition.Partition, partition.Offset, partition.LeaderEpoch, partition.Metadata, partition.ErrorCode =
+				p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode
 			out.Partitions = append(out.Partitions, partition)
 		}
 		resp.Topics = append(resp.Topics, out)
@@ -160,7 +166,10 @@ type fetchedOffsets struct {
 	topics []kmsg.OffsetFetchResponseGroupTopic
 }
 
-func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest, groupID string, from *group.Fetcher, all bool, topics []kmsg.OffsetFetchRequestGroupTopic) fetchedOffsets {
+func (a *brokerAPI) fetchGroup(
+	r *network.Request, req *kmsg.OffsetFetchRequest, groupID string, from *group.Fetcher, all bool,
+	topics []kmsg.OffsetFetchRequestGroupTopic,
+) fetchedOffsets {
 	empty := []kmsg.OffsetFetchResponseGroupTopic{}
 	if !authorizeGroup(r, security.Describe, groupID) {
 		return fetchedOffsets{kerr.GroupAuthorizationFailed.Code, empty}
@@ -181,7 +190,8 @@ func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest,
 		case !authorizeTopic(r, security.Describe, name):
 			rejected, why = append(rejected, topic), append(why, kerr.TopicAuthorizationFailed.Code)
 		default:
-			query.Topics = append(query.Topics, group.FetchTopic{Topic: name, TopicID: id, Partitions: topic.Partitions})
+			query.Topics = append(query.Topics,
+				group.FetchTopic{Topic: name, TopicID: id, Partitions: topic.Partitions})
 		}
 	}
 	reply, err := a.Groups.OffsetFetch(r.Context(), query, req.RequireStable)
@@ -209,7 +219,8 @@ func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest,
 		}
 		for _, p := range topic.Partitions {
 			partition := kmsg.NewOffsetFetchResponseGroupTopicPartition()
-			partition.Partition, partition.Offset, partition.LeaderEpoch, partition.Metadata = p.Partition, p.Offset, p.LeaderEpoch, &p.Metadata
+			partition.Partition, partition.Offset, partition.LeaderEpoch, partition.Metadata =
+				p.Partition, p.Offset, p.LeaderEpoch, &p.Metadata
 			partition.ErrorCode = errorCode(p.Err)
 			t.Partitions = append(t.Partitions, partition)
 		}

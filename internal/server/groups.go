@@ -22,7 +22,9 @@ const (
 
 // findCoordinator returns the leader of the key's internal topic partition, and triggers creation of a missing topic.
 // v1 adds key types; v4 adds multiple keys (KIP-699).
-func (a *brokerAPI) findCoordinator(r *network.Request, req *kmsg.FindCoordinatorRequest) *kmsg.FindCoordinatorResponse {
+func (a *brokerAPI) findCoordinator(
+	r *network.Request, req *kmsg.FindCoordinatorRequest,
+) *kmsg.FindCoordinatorResponse {
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	if req.Version >= 4 {
 		for _, key := range req.CoordinatorKeys {
@@ -96,12 +98,15 @@ func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *k
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
 	if authorizeGroup(r, security.Read, req.Group) {
-		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.ReleaseRequest)
+		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{
+			ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr),
+		}, req, r.ReleaseRequest)
 	}
 	if err != nil {
 		reply = &group.JoinReply{Err: err, Generation: -1, MemberID: memberID}
 	}
-	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID = errorCode(reply.Err), reply.Generation, reply.Leader, reply.MemberID
+	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID =
+		errorCode(reply.Err), reply.Generation, reply.Leader, reply.MemberID
 	resp.SkipAssignment = reply.SkipAssignment
 	resp.ProtocolType, resp.Protocol = reply.ProtocolType, reply.Protocol
 	if version < 7 && resp.Protocol == nil {
@@ -136,7 +141,8 @@ func (a *brokerAPI) syncGroup(r *network.Request, req *kmsg.SyncGroupRequest) *k
 		resp.ErrorCode = errorCode(err)
 		return resp
 	}
-	resp.ErrorCode, resp.ProtocolType, resp.Protocol, resp.MemberAssignment = errorCode(reply.Err), reply.ProtocolType, reply.Protocol, reply.Assignment
+	resp.ErrorCode, resp.ProtocolType, resp.Protocol, resp.MemberAssignment =
+		errorCode(reply.Err), reply.ProtocolType, reply.Protocol, reply.Assignment
 	return resp
 }
 
@@ -215,12 +221,14 @@ func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsR
 		}
 		for _, m := range described.Members {
 			member := kmsg.NewDescribeGroupsResponseGroupMember()
-			member.MemberID, member.InstanceID, member.ClientID, member.ClientHost = m.MemberID, m.InstanceID, m.ClientID, m.ClientHost
+			member.MemberID, member.InstanceID, member.ClientID, member.ClientHost =
+				m.MemberID, m.InstanceID, m.ClientID, m.ClientHost
 			member.ProtocolMetadata, member.MemberAssignment = m.Metadata, m.Assignment
 			out.Members = append(out.Members, member)
 		}
 		if req.Version >= 3 && req.IncludeAuthorizedOperations && out.ErrorCode == 0 {
-			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id}, groupOperations)
+			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id},
+				groupOperations)
 		}
 		if !r.Reserve(&out) {
 			return resp

@@ -98,7 +98,9 @@ type brokerAPI struct {
 func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 
 // internalTopics lists the topics that clients may read but not write.
-var internalTopics = map[string]bool{kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true}
+var internalTopics = map[string]bool{
+	kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true,
+}
 
 // authorizeTopic reports whether the request's principal may perform op on a topic.
 func authorizeTopic(r *network.Request, op security.Operation, topic string) bool {

@@ -79,7 +79,8 @@ func recordEvent(r *network.Request, entry ledger.Entry) {
 // recordForwardedChanges decodes the controller's response and passes it to recordChanges.
 func recordForwardedChanges(r *network.Request, before *metadata.Image, response []byte) {
 	resp := r.Msg.ResponseKind()
-	if _, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible()); err == nil && resp.ReadFrom(body) == nil {
+	if _, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible()); err == nil &&
+		resp.ReadFrom(body) == nil {
 		recordChanges(r, before, resp)
 	}
 }
@@ -114,7 +115,8 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 	case *kmsg.DeleteRecordsResponse:
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				done(p.ErrorCode, ledger.RecordsDeleted, t.Topic, &p.Partition, ledger.AdminInfo{Below: &p.LowWatermark})
+				done(p.ErrorCode, ledger.RecordsDeleted, t.Topic, &p.Partition,
+					ledger.AdminInfo{Below: &p.LowWatermark})
 			}
 		}
 	case *kmsg.ElectLeadersResponse:
@@ -137,7 +139,8 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
 				if replicas := wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
-					done(p.ErrorCode, ledger.ReassignmentRequested, t.Topic, &p.Partition, ledger.AdminInfo{Replicas: replicas})
+					done(p.ErrorCode, ledger.ReassignmentRequested, t.Topic, &p.Partition,
+						ledger.AdminInfo{Replicas: replicas})
 				} else {
 					done(p.ErrorCode, ledger.ReassignmentCancelled, t.Topic, &p.Partition, ledger.AdminInfo{})
 				}
@@ -153,7 +156,8 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.IncrementalAlterConfigsRequest), map[configResource]bool{}
 	for _, response := range resp.Resources {
-		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 && !req.ValidateOnly
+		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 &&
+			!req.ValidateOnly
 	}
 	for _, requested := range req.Resources {
 		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
@@ -168,7 +172,8 @@ func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *km
 func recordAlterConfigs(r *network.Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.AlterConfigsRequest), map[configResource]bool{}
 	for _, response := range resp.Resources {
-		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 && !req.ValidateOnly
+		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 &&
+			!req.ValidateOnly
 	}
 	for _, requested := range req.Resources {
 		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {

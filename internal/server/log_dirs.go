@@ -19,7 +19,9 @@ import (
 //
 // Versions: v3 top-level error; v4 volume size; v5 cordoned flag. From v2, Stele reports low disk space in a tagged
 // field that other clients skip.
-func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDirsRequest) *kmsg.DescribeLogDirsResponse {
+func (a *brokerAPI) describeLogDirs(
+	r *network.Request, req *kmsg.DescribeLogDirsRequest,
+) *kmsg.DescribeLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeLogDirsResponse)
 	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
@@ -57,7 +59,9 @@ func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDir
 
 // alterReplicaLogDirs starts moving replicas between this broker's log directories. DescribeLogDirs reports the lag of
 // the future replicas.
-func (a *brokerAPI) alterReplicaLogDirs(r *network.Request, req *kmsg.AlterReplicaLogDirsRequest) *kmsg.AlterReplicaLogDirsResponse {
+func (a *brokerAPI) alterReplicaLogDirs(
+	r *network.Request, req *kmsg.AlterReplicaLogDirsRequest,
+) *kmsg.AlterReplicaLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.AlterReplicaLogDirsResponse)
 	allowed := authorizeCluster(r, security.Alter)
 	at := map[string]int{}
@@ -101,7 +105,10 @@ func diskSpaceOf(dir replica.LogDirDescription) *wire.DiskSpace {
 	if r == nil || r.Level == diskspace.Plenty && !r.HasTimeLeft {
 		return nil
 	}
-	out := &wire.DiskSpace{Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve, BytesPerSec: int64(r.BytesPerSecond)}
+	out := &wire.DiskSpace{
+		Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve,
+		BytesPerSec: int64(r.BytesPerSecond),
+	}
 	if r.HasTimeLeft {
 		out.SecondsLeft = new(int64(r.TimeLeft.Seconds()))
 	}

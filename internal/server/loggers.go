@@ -75,7 +75,9 @@ func (l nodeLoggers) alter(name string, ops []configOp, validateOnly bool) error
 			}
 		}
 		if !known {
-			return describe(kerr.InvalidConfig, "Cannot set the log level of %s to %s as it is not a supported log level. Valid log levels are DEBUG, ERROR, FATAL, INFO, TRACE, WARN", op.name, *op.value)
+			return describe(
+				kerr.InvalidConfig, "Cannot set the log level of %s to %s as it is not a supported log level. Valid log levels are DEBUG, ERROR, FATAL, INFO, TRACE, WARN",
+				op.name, *op.value)
 		}
 	}
 	if !validateOnly {

@@ -17,9 +17,17 @@ import (
 const operationsUnknown int32 = -2147483648
 
 var (
-	topicOperations   = []security.Operation{security.Read, security.Write, security.Create, security.Delete, security.Alter, security.Describe, security.DescribeConfigs, security.AlterConfigs}
-	groupOperations   = []security.Operation{security.Read, security.Delete, security.Describe, security.DescribeConfigs, security.AlterConfigs}
-	clusterOperations = []security.Operation{security.Create, security.Alter, security.Describe, security.ClusterAction, security.DescribeConfigs, security.AlterConfigs, security.IdempotentWrite}
+	topicOperations = []security.Operation{
+		security.Read, security.Write, security.Create, security.Delete, security.Alter, security.Describe,
+		security.DescribeConfigs, security.AlterConfigs,
+	}
+	groupOperations = []security.Operation{
+		security.Read, security.Delete, security.Describe, security.DescribeConfigs, security.AlterConfigs,
+	}
+	clusterOperations = []security.Operation{
+		security.Create, security.Alter, security.Describe, security.ClusterAction, security.DescribeConfigs,
+		security.AlterConfigs, security.IdempotentWrite,
+	}
 )
 
 // authorizedOperations returns the bit field of the operations that the principal may perform on a resource.
@@ -40,7 +48,9 @@ func authorizedOperations(r *network.Request, on security.Resource, all []securi
 func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kmsg.MetadataResponse {
 	image := a.image()
 	resp := req.ResponseKind().(*kmsg.MetadataResponse)
-	if req.Version < 12 && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil || t.TopicID != [16]byte{} }) {
+	if req.Version < 12 && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool {
+		return t.Topic == nil || t.TopicID != [16]byte{}
+	}) {
 		// Before v12, a topic id or a null name makes the whole request invalid.
 		for i := range req.Topics {
 			resp.Topics = append(resp.Topics, failedTopic(&req.Topics[i], kerr.InvalidRequest))
@@ -87,7 +97,8 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		}
 		seen[key] = true
 		topic := a.metadataTopic(r, image, req, &req.Topics[i])
-		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code && a.Config.Bool("auto.create.topics.enable") {
+		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code &&
+			a.Config.Bool("auto.create.topics.enable") {
 			if topic.ErrorCode = errorCode(a.mayAutoCreate(r, *topic.Topic)); topic.ErrorCode == 0 {
 				topic.ErrorCode = kerr.UnknownTopicOrPartition.Code // until creation completes
 				missing = append(missing, *topic.Topic)
@@ -107,7 +118,9 @@ type metadataKey struct {
 	id   [16]byte
 }
 
-func (a *brokerAPI) metadataTopic(r *network.Request, image *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
+func (a *brokerAPI) metadataTopic(
+	r *network.Request, image *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic,
+) kmsg.MetadataResponseTopic {
 	byID := wanted.TopicID != ([16]byte{})
 	if wanted.Topic == nil && !byID {
 		return failedTopic(wanted, kerr.InvalidRequest)
@@ -137,7 +150,8 @@ func (a *brokerAPI) metadataTopic(r *network.Request, image *metadata.Image, req
 		failed.ErrorCode = kerr.InvalidTopicException.Code
 	}
 	if req.Version >= 8 && req.IncludeTopicAuthorizedOperations {
-		failed.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name}, topicOperations)
+		failed.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name},
+			topicOperations)
 	}
 	return failed
 }
@@ -193,12 +207,15 @@ func metadataBrokers(image *metadata.Image, listener string) ([]kmsg.MetadataRes
 	return brokers, brokers[rand.IntN(len(brokers))].NodeID
 }
 
-func describeTopic(r *network.Request, image *metadata.Image, topic *metadata.Topic, req *kmsg.MetadataRequest) kmsg.MetadataResponseTopic {
+func describeTopic(
+	r *network.Request, image *metadata.Image, topic *metadata.Topic, req *kmsg.MetadataRequest,
+) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic, out.TopicID, out.IsInternal = &topic.Name, topic.ID, internalTopics[topic.Name]
 	out.AuthorizedOperations = operationsUnknown
 	if req.Version >= 8 && req.IncludeTopicAuthorizedOperations {
-		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: topic.Name}, topicOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: topic.Name},
+			topicOperations)
 	}
 	out.Partitions = make([]kmsg.MetadataResponseTopicPartition, 0, topic.NumPartitions())
 	for _, p := range topic.Partitions().All() {
@@ -209,7 +226,9 @@ func describeTopic(r *network.Request, image *metadata.Image, topic *metadata.To
 
 // describePartition describes one partition. A fenced leader is still reported; the error code is set only if the
 // leader is unregistered or lacks the listener.
-func describePartition(image *metadata.Image, p *metadata.Partition, listener string, version int16) kmsg.MetadataResponseTopicPartition {
+func describePartition(
+	image *metadata.Image, p *metadata.Partition, listener string, version int16,
+) kmsg.MetadataResponseTopicPartition {
 	out := kmsg.NewMetadataResponseTopicPartition()
 	out.Partition, out.LeaderEpoch, out.Leader = p.ID, p.LeaderEpoch, p.Leader
 	out.Replicas, out.ISR = p.Replicas, p.ISR

@@ -17,7 +17,9 @@ import (
 // Versions: v2 isolation level; v4 leader epochs; v5 OFFSET_NOT_AVAILABLE instead of LEADER_NOT_AVAILABLE; v7, v8, v9
 // and v11 add special timestamps.
 func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
-	query := replica.ListOffsetsRequest{ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version}
+	query := replica.ListOffsetsRequest{
+		ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version,
+	}
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]
@@ -27,7 +29,8 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 		for k := range topic.Partitions {
 			p := &topic.Partitions[k]
 			query.Partitions = append(query.Partitions, replica.ListOffsetsPartition{
-				Topic: topic.Topic, Partition: p.Partition, CurrentLeaderEpoch: p.CurrentLeaderEpoch, Timestamp: p.Timestamp,
+				Topic: topic.Topic, Partition: p.Partition, CurrentLeaderEpoch: p.CurrentLeaderEpoch,
+				Timestamp: p.Timestamp,
 			})
 		}
 	}
@@ -61,7 +64,9 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 
 // offsetForLeaderEpoch returns the end offset of a leader epoch (KIP-101, KIP-320). It requires CLUSTER_ACTION, or
 // DESCRIBE on the topic.
-func (a *brokerAPI) offsetForLeaderEpoch(r *network.Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
+func (a *brokerAPI) offsetForLeaderEpoch(
+	r *network.Request, req *kmsg.OffsetForLeaderEpochRequest,
+) *kmsg.OffsetForLeaderEpochResponse {
 	clusterAllowed := authorizeCluster(r, security.ClusterAction)
 	allowed := make([]bool, len(req.Topics))
 	var queries []replica.EpochQuery
@@ -73,7 +78,8 @@ func (a *brokerAPI) offsetForLeaderEpoch(r *network.Request, req *kmsg.OffsetFor
 		for k := range topic.Partitions {
 			p := &topic.Partitions[k]
 			queries = append(queries, replica.EpochQuery{
-				Topic: topic.Topic, Partition: p.Partition, CurrentLeaderEpoch: p.CurrentLeaderEpoch, LeaderEpoch: p.LeaderEpoch,
+				Topic: topic.Topic, Partition: p.Partition, CurrentLeaderEpoch: p.CurrentLeaderEpoch,
+				LeaderEpoch: p.LeaderEpoch,
 			})
 		}
 	}
@@ -121,7 +127,9 @@ func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsReq
 		for _, p := range req.Topics[i].Partitions {
 			err := rejected(req.Topics[i].Topic, p.Partition)
 			if err == nil {
-				wanted = append(wanted, replica.DeleteRecordsPartition{Topic: req.Topics[i].Topic, Partition: p.Partition, Offset: p.Offset})
+				wanted = append(wanted, replica.DeleteRecordsPartition{
+					Topic: req.Topics[i].Topic, Partition: p.Partition, Offset: p.Offset,
+				})
 			}
 			rejections = append(rejections, err)
 		}

@@ -93,7 +93,9 @@ func produceCost(r *network.Request) (cost, responseSize int64) {
 var errUnacknowledged = errors.New("a produce with acks=0 failed")
 
 // admitProduce runs the checks that do not need the log. Their order determines which error the client sees.
-func (a *brokerAPI) admitProduce(r *network.Request, req *kmsg.ProduceRequest) ([]produceSlot, []replica.ProducePartition) {
+func (a *brokerAPI) admitProduce(
+	r *network.Request, req *kmsg.ProduceRequest,
+) ([]produceSlot, []replica.ProducePartition) {
 	image := a.image()
 	var slots []produceSlot
 	var partitions []replica.ProducePartition
@@ -122,7 +124,9 @@ func (a *brokerAPI) admitProduce(r *network.Request, req *kmsg.ProduceRequest) (
 			}
 			if slot.err == nil {
 				slot.pending = len(partitions)
-				partitions = append(partitions, replica.ProducePartition{Topic: name, TopicID: topic.TopicID, Partition: p.Partition, Records: p.Records})
+				partitions = append(partitions, replica.ProducePartition{
+					Topic: name, TopicID: topic.TopicID, Partition: p.Partition, Records: p.Records,
+				})
 			}
 			slots = append(slots, slot)
 		}
@@ -137,7 +141,10 @@ func (a *brokerAPI) transactionUnauthorized(r *network.Request, req *kmsg.Produc
 		for k := range req.Topics[i].Partitions {
 			batch, err := record.SplitProduce(req.Topics[i].Partitions[k].Records)
 			if err == nil && batch.IsTransactional() && !batch.IsControl() {
-				return req.TransactionID == nil || !r.Authorize(security.Write, security.Resource{Type: security.TransactionalID, Name: *req.TransactionID})
+				return req.TransactionID == nil ||
+					!r.Authorize(security.Write, security.Resource{
+						Type: security.TransactionalID, Name: *req.TransactionID,
+					})
 			}
 		}
 	}
@@ -145,13 +152,17 @@ func (a *brokerAPI) transactionUnauthorized(r *network.Request, req *kmsg.Produc
 }
 
 // admitTransaction verifies transactional batches with the transaction coordinator (KIP-890).
-func (a *brokerAPI) admitTransaction(r *network.Request, appends *replica.ProduceRequest, transactionalID string) error {
+func (a *brokerAPI) admitTransaction(
+	r *network.Request, appends *replica.ProduceRequest, transactionalID string,
+) error {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	return a.Replicas.AdmitTransaction(ctx, appends, transactionalID)
 }
 
-func (a *brokerAPI) admitPartition(r *network.Request, req *kmsg.ProduceRequest, topic string, p *kmsg.ProduceRequestTopicPartition) error {
+func (a *brokerAPI) admitPartition(
+	r *network.Request, req *kmsg.ProduceRequest, topic string, p *kmsg.ProduceRequestTopicPartition,
+) error {
 	if _, ok := a.image().Partition(topic, p.Partition); !ok {
 		return kerr.UnknownTopicOrPartition
 	}
@@ -169,7 +180,9 @@ func (a *brokerAPI) admitPartition(r *network.Request, req *kmsg.ProduceRequest,
 	return nil
 }
 
-func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest, slots []produceSlot, results []replica.ProduceResult) *kmsg.ProduceResponse {
+func (a *brokerAPI) produceResponse(
+	r *network.Request, req *kmsg.ProduceRequest, slots []produceSlot, results []replica.ProduceResult,
+) *kmsg.ProduceResponse {
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0
@@ -186,7 +199,8 @@ func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest
 			err := slot.err
 			if slot.pending >= 0 {
 				result := &results[slot.pending]
-				p.BaseOffset, p.LogAppendTime, p.LogStartOffset, err = result.BaseOffset, result.LogAppendTime, result.LogStartOffset, result.Err
+				p.BaseOffset, p.LogAppendTime, p.LogStartOffset, err =
+					result.BaseOffset, result.LogAppendTime, result.LogStartOffset, result.Err
 			}
 			if err != nil {
 				describeProduceError(&p, err)
@@ -197,7 +211,8 @@ func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest
 				}
 				var elsewhere *core.NotLeaderOrFollowerError
 				if errors.As(err, &elsewhere) && req.Version >= 10 {
-					p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = elsewhere.Current.Leader, elsewhere.Current.Epoch
+					p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch =
+						elsewhere.Current.Leader, elsewhere.Current.Epoch
 					endpoints.add(elsewhere.Current.Leader)
 				}
 			}
@@ -222,7 +237,8 @@ func (a *brokerAPI) logStartForError(code int16, slot *produceSlot) int64 {
 		return -1
 	}
 	switch code {
-	case kerr.UnknownTopicOrPartition.Code, kerr.UnknownTopicID.Code, kerr.NotLeaderForPartition.Code, kerr.KafkaStorageError.Code,
+	case kerr.UnknownTopicOrPartition.Code, kerr.UnknownTopicID.Code, kerr.NotLeaderForPartition.Code,
+		kerr.KafkaStorageError.Code,
 		kerr.CorruptMessage.Code, kerr.MessageTooLarge.Code, kerr.RecordListTooLarge.Code:
 		return -1
 	}

@@ -11,7 +11,9 @@ import (
 
 // describeProducers returns the producer state of partitions, including idle and non-transactional producers. Any
 // replica can serve it (KIP-664).
-func (a *brokerAPI) describeProducers(r *network.Request, req *kmsg.DescribeProducersRequest) *kmsg.DescribeProducersResponse {
+func (a *brokerAPI) describeProducers(
+	r *network.Request, req *kmsg.DescribeProducersRequest,
+) *kmsg.DescribeProducersResponse {
 	image := a.image()
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
 	for i := range req.Topics {
@@ -51,7 +53,9 @@ func (a *brokerAPI) describeProducers(r *network.Request, req *kmsg.DescribeProd
 	return resp
 }
 
-func (a *brokerAPI) producersOf(topic string, partition int32) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {
+func (a *brokerAPI) producersOf(
+	topic string, partition int32,
+) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {
 	hosted, err := a.Replicas.Partition(topic, partition)
 	if err != nil {
 		return nil, err
@@ -63,7 +67,8 @@ func (a *brokerAPI) producersOf(topic string, partition int32) ([]kmsg.DescribeP
 	out := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, 0, len(states))
 	for _, s := range states {
 		p := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
-		p.ProducerID, p.ProducerEpoch, p.LastSequence, p.LastTimestamp = s.ProducerID, int32(s.ProducerEpoch), s.LastSequence, s.LastTimestamp
+		p.ProducerID, p.ProducerEpoch, p.LastSequence, p.LastTimestamp =
+			s.ProducerID, int32(s.ProducerEpoch), s.LastSequence, s.LastTimestamp
 		p.CoordinatorEpoch, p.CurrentTxnStartOffset = s.CoordinatorEpoch, s.TxnStartOffset
 		out = append(out, p)
 	}

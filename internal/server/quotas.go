@@ -15,7 +15,9 @@ import (
 )
 
 // describeClientQuotas lists user, client id and IP quotas from this broker's metadata image (KIP-546).
-func (a *brokerAPI) describeClientQuotas(r *network.Request, req *kmsg.DescribeClientQuotasRequest) *kmsg.DescribeClientQuotasResponse {
+func (a *brokerAPI) describeClientQuotas(
+	r *network.Request, req *kmsg.DescribeClientQuotasRequest,
+) *kmsg.DescribeClientQuotasResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClientQuotasResponse)
 	fail := func(code int16, message string) *kmsg.DescribeClientQuotasResponse {
 		resp.ErrorCode, resp.ErrorMessage, resp.Entries = code, &message, nil
@@ -70,13 +72,15 @@ func (a *ControllerAPI) alterClientQuotas(r *network.Request) (kmsg.Response, er
 		if host, ok := knownHosts(lookups, entry.Entity); ok {
 			known.Entries = append(known.Entries, entry)
 		} else {
-			response.ErrorCode, response.ErrorMessage = kerr.InvalidRequest.Code, new(host+" is not a valid IP or resolvable host.")
+			response.ErrorCode, response.ErrorMessage =
+				kerr.InvalidRequest.Code, new(host+" is not a valid IP or resolvable host.")
 		}
 		resp.Entries = append(resp.Entries, response)
 	}
-	reply, err := do[controller.AlterClientQuotasReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AlterClientQuotas(at, &known)
-	})
+	reply, err := do[controller.AlterClientQuotasReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterClientQuotas(at, &known)
+		})
 	if err != nil {
 		return nil, err
 	}

@@ -11,7 +11,9 @@ import (
 )
 
 // describeScram lists the mechanisms and iterations of SCRAM credentials, never salts or keys (KIP-554).
-func (a *brokerAPI) describeScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest) *kmsg.DescribeUserSCRAMCredentialsResponse {
+func (a *brokerAPI) describeScram(
+	r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest,
+) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	return describedScram(r, req, a.image())
 }
 
@@ -20,10 +22,13 @@ func (a *ControllerAPI) describeScram(r *network.Request) (kmsg.Response, error)
 	return describedScram(r, r.Msg.(*kmsg.DescribeUserSCRAMCredentialsRequest), a.host.Committed()), nil
 }
 
-func describedScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image) *kmsg.DescribeUserSCRAMCredentialsResponse {
+func describedScram(
+	r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image,
+) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeUserSCRAMCredentialsResponse)
 	if !authorizeCluster(r, security.Describe) {
-		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
+		resp.ErrorCode, resp.ErrorMessage =
+			kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
 		return resp
 	}
 	resp.ErrorMessage = new("")
@@ -49,9 +54,10 @@ func (a *ControllerAPI) alterScram(r *network.Request) (kmsg.Response, error) {
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := do[controller.AlterScramReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AlterUserScramCredentials(at, req)
-	})
+	reply, err := do[controller.AlterScramReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterUserScramCredentials(at, req)
+		})
 	if err != nil {
 		return nil, err
 	}

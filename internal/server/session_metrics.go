@@ -5,9 +5,14 @@ import "github.com/stelelog/stele/internal/telemetry"
 var sessionCatalog telemetry.Catalog
 
 var (
-	metricSessions     = sessionCatalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchSessions")
-	metricSessionSlots = sessionCatalog.Gauge("stele_fetch_session_partitions", "Partitions cached in incremental fetch sessions.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
-	metricEvicted      = sessionCatalog.Counter("stele_fetch_sessions_evicted_total", "Fetch sessions evicted from the cache.", "kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
+	metricSessions = sessionCatalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.",
+		"kafka.server:type=FetchSessionCache,name=NumIncrementalFetchSessions")
+	metricSessionSlots = sessionCatalog.Gauge("stele_fetch_session_partitions",
+		"Partitions cached in incremental fetch sessions.",
+		"kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
+	metricEvicted = sessionCatalog.Counter("stele_fetch_sessions_evicted_total",
+		"Fetch sessions evicted from the cache.",
+		"kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
 )
 
 // SessionMetrics returns the metrics that BrokerAPI.Collect may emit.

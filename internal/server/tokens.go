@@ -36,13 +36,15 @@ func (a *ControllerAPI) createToken(r *network.Request) (kmsg.Response, error) {
 	resp.PrincipalType, resp.PrincipalName = owner.Type, owner.Name
 	resp.TokenRequesterPrincipalType, resp.TokenRequesterPrincipalName = r.Principal.Type, r.Principal.Name
 	reject := func(err error) (kmsg.Response, error) {
-		resp.ErrorCode, resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp, resp.HMAC = errorCode(err), -1, -1, -1, []byte{}
+		resp.ErrorCode, resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp, resp.HMAC =
+			errorCode(err), -1, -1, -1, []byte{}
 		return resp, nil
 	}
 	switch {
 	case !allowsTokens(r):
 		return reject(kerr.DelegationTokenRequestNotAllowed)
-	case owner != r.Principal && !r.Authorize(security.CreateTokens, security.Resource{Type: security.User, Name: owner.String()}):
+	case owner != r.Principal &&
+		!r.Authorize(security.CreateTokens, security.Resource{Type: security.User, Name: owner.String()}):
 		return reject(kerr.DelegationTokenAuthorizationFailed)
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -54,7 +56,8 @@ func (a *ControllerAPI) createToken(r *network.Request) (kmsg.Response, error) {
 		}
 		return reject(err)
 	}
-	resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp = reply.Token.IssueTimestamp, reply.Token.ExpirationTimestamp, reply.Token.MaxTimestamp
+	resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp =
+		reply.Token.IssueTimestamp, reply.Token.ExpirationTimestamp, reply.Token.MaxTimestamp
 	resp.TokenID, resp.HMAC = reply.Token.TokenID, reply.HMAC
 	return resp, nil
 }
@@ -91,17 +94,22 @@ func (a *ControllerAPI) expireToken(r *network.Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *brokerAPI) describeTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest) *kmsg.DescribeDelegationTokenResponse {
+func (a *brokerAPI) describeTokens(
+	r *network.Request, req *kmsg.DescribeDelegationTokenRequest,
+) *kmsg.DescribeDelegationTokenResponse {
 	return describedTokens(r, req, a.image(), a.Config.String("delegation.token.secret.key"))
 }
 
 func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error) {
-	return describedTokens(r, r.Msg.(*kmsg.DescribeDelegationTokenRequest), a.host.Committed(), a.node.Config.String("delegation.token.secret.key")), nil
+	return describedTokens(r, r.Msg.(*kmsg.DescribeDelegationTokenRequest), a.host.Committed(),
+		a.node.Config.String("delegation.token.secret.key")), nil
 }
 
 // describedTokens lists the tokens of the requested owners, or of all owners. A token is visible to its owner, its
 // renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
-func describedTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
+func describedTokens(
+	r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string,
+) *kmsg.DescribeDelegationTokenResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeDelegationTokenResponse)
 	switch {
 	case !allowsTokens(r):
@@ -123,14 +131,17 @@ func describedTokens(r *network.Request, req *kmsg.DescribeDelegationTokenReques
 		if req.Owners != nil && !slices.ContainsFunc(owners, concerns) {
 			return false
 		}
-		return concerns(self) || r.Authorize(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
+		return concerns(self) ||
+			r.Authorize(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
 			r.Authorize(security.DescribeTokens, security.Resource{Type: security.User, Name: token.Owner})
 	})
 	for _, one := range found {
 		detail := kmsg.NewDescribeDelegationTokenResponseTokenDetail()
 		detail.PrincipalType, detail.PrincipalName = controller.SplitPrincipal(one.Token.Owner)
-		detail.TokenRequesterPrincipalType, detail.TokenRequesterPrincipalName = controller.SplitPrincipal(one.Token.Requester)
-		detail.IssueTimestamp, detail.ExpiryTimestamp, detail.MaxTimestamp = one.Token.IssueTimestamp, one.Token.ExpirationTimestamp, one.Token.MaxTimestamp
+		detail.TokenRequesterPrincipalType, detail.TokenRequesterPrincipalName = controller.SplitPrincipal(
+			one.Token.Requester)
+		detail.IssueTimestamp, detail.ExpiryTimestamp, detail.MaxTimestamp =
+			one.Token.IssueTimestamp, one.Token.ExpirationTimestamp, one.Token.MaxTimestamp
 		detail.TokenID, detail.HMAC = one.Token.TokenID, one.HMAC
 		for _, renewer := range one.Token.Renewers {
 			r := kmsg.NewDescribeDelegationTokenResponseTokenDetailRenewer()

@@ -147,7 +147,9 @@ func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, principal 
 	})
 }
 
-func (t *topicCreation) createAndLog(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) {
+func (t *topicCreation) createAndLog(
+	topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP,
+) {
 	failed, err := t.create(topics, principal, client)
 	if err != nil && t.ctx.Err() == nil {
 		t.logger.Warn("automatic topic creation failed", "failed", failed, "requested", len(topics), "cause", err)
@@ -160,7 +162,9 @@ func (t *topicCreation) createAndLog(topics []kmsg.CreateTopicsRequestTopic, pri
 }
 
 // create sends one CreateTopics request. It returns the number of failed topics and the first error.
-func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) (failed int, first error) {
+func (t *topicCreation) create(
+	topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP,
+) (failed int, first error) {
 	ctx, cancel := context.WithTimeout(t.ctx, createTimeout)
 	defer cancel()
 	req := kmsg.NewPtrCreateTopicsRequest()
@@ -169,7 +173,8 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, principal
 	req.Topics = topics
 	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID("broker")).AppendRequest(nil, req, 0)
 	response, err := t.broker.Forward(ctx, broker.Forwarded{
-		Request: frame[wire.FrameSizeBytes:], PrincipalType: principal.Type, PrincipalName: principal.Name, ClientAddress: client,
+		Request: frame[wire.FrameSizeBytes:], PrincipalType: principal.Type, PrincipalName: principal.Name,
+		ClientAddress: client,
 	})
 	if err != nil {
 		return len(topics), err

@@ -15,7 +15,9 @@ import (
 
 // describeTopicPartitions returns one page of partitions in topic name order (KIP-966). The page size is the lower of
 // the client's limit and max.request.partition.size.limit.
-func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.DescribeTopicPartitionsRequest) *kmsg.DescribeTopicPartitionsResponse {
+func (a *brokerAPI) describeTopicPartitions(
+	r *network.Request, req *kmsg.DescribeTopicPartitionsRequest,
+) *kmsg.DescribeTopicPartitionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTopicPartitionsResponse)
 	image := a.image()
 	all := len(req.Topics) == 0
@@ -49,7 +51,8 @@ func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.Descri
 			from = start
 		}
 		topic, next := page.add(name, from)
-		topic.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name}, topicOperations)
+		topic.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name},
+			topicOperations)
 		resp.Topics = append(resp.Topics, topic)
 		if next >= 0 {
 			resp.NextCursor = cursorAt(name, next)
@@ -109,10 +112,13 @@ func (p *topicPage) add(name string, from int32) (kmsg.DescribeTopicPartitionsRe
 	return out, -1
 }
 
-func pagedPartition(image *metadata.Image, partition *metadata.Partition, listener string) kmsg.DescribeTopicPartitionsResponseTopicPartition {
+func pagedPartition(
+	image *metadata.Image, partition *metadata.Partition, listener string,
+) kmsg.DescribeTopicPartitionsResponseTopicPartition {
 	described := describePartition(image, partition, listener, 13)
 	p := kmsg.NewDescribeTopicPartitionsResponseTopicPartition()
-	p.ErrorCode, p.Partition, p.LeaderID, p.LeaderEpoch = described.ErrorCode, described.Partition, described.Leader, described.LeaderEpoch
+	p.ErrorCode, p.Partition, p.LeaderID, p.LeaderEpoch =
+		described.ErrorCode, described.Partition, described.Leader, described.LeaderEpoch
 	p.Replicas, p.ISR, p.OfflineReplicas = described.Replicas, described.ISR, described.OfflineReplicas
 	// Send empty lists: null would mean that the broker does not support ELR.
 	p.EligibleLeaderReplicas = append([]int32{}, partition.ELR...)

@@ -63,7 +63,9 @@ func transactionErrorBefore(version int16, code int16) int16 {
 
 // initTransactional assigns a transactional producer's id and epoch, and fences its previous instance. v3 adds epoch
 // bumps (KIP-360); v4 adds PRODUCER_FENCED.
-func (a *brokerAPI) initTransactional(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
+func (a *brokerAPI) initTransactional(
+	r *network.Request, req *kmsg.InitProducerIDRequest,
+) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
 	if !authorizeTransactionalID(r, security.Write, *req.TransactionalID) {
@@ -73,7 +75,8 @@ func (a *brokerAPI) initTransactional(r *network.Request, req *kmsg.InitProducer
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Txns.InitProducerID(ctx, txn.InitRequest{
-		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Client: txnClient(r),
+		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID,
+		ProducerEpoch: req.ProducerEpoch, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
@@ -96,7 +99,9 @@ func coordinatorError(err error) error {
 
 // addPartitionsToTxn adds partitions to transactions. v2 adds PRODUCER_FENCED. v4 is for brokers only, and adds
 // batching and verify-only mode (KIP-890).
-func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
+func (a *brokerAPI) addPartitionsToTxn(
+	r *network.Request, req *kmsg.AddPartitionsToTxnRequest,
+) *kmsg.AddPartitionsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsByBrokers {
 		if !authorizeCluster(r, security.ClusterAction) {
@@ -111,7 +116,10 @@ func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitio
 			for k := range t.Topics {
 				topics[k].Topic, topics[k].Partitions = t.Topics[k].Topic, t.Topics[k].Partitions
 			}
-			add := txn.AddRequest{ID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch, Version: txn.Version2, VerifyOnly: t.VerifyOnly}
+			add := txn.AddRequest{
+				ID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch, Version: txn.Version2,
+				VerifyOnly: t.VerifyOnly,
+			}
 			completed.Go(func() {
 				out := kmsg.NewAddPartitionsToTxnResponseTransaction()
 				out.TransactionalID = add.ID
@@ -131,13 +139,18 @@ func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitio
 		completed.Wait()
 		return resp
 	}
-	add := txn.AddRequest{ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0, Client: txnClient(r)}
+	add := txn.AddRequest{
+		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
+		Client: txnClient(r),
+	}
 	resp.Topics = a.addToTransaction(r, req.Version, add, req.Topics)
 	return resp
 }
 
 // addToTransaction handles one transaction. If any partition is invalid, none is added.
-func (a *brokerAPI) addToTransaction(r *network.Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic) []kmsg.AddPartitionsToTxnResponseTopic {
+func (a *brokerAPI) addToTransaction(
+	r *network.Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic,
+) []kmsg.AddPartitionsToTxnResponseTopic {
 	client := version < addPartitionsByBrokers
 	out := make([]kmsg.AddPartitionsToTxnResponseTopic, len(topics))
 	each := func(code func(topic string, partition int32) int16) {
@@ -189,7 +202,9 @@ func (a *brokerAPI) addToTransaction(r *network.Request, version int16, add txn.
 	return out
 }
 
-func (a *brokerAPI) mayAdd(r *network.Request, image *metadata.Image, client bool, topic string, partition int32) *kerr.Error {
+func (a *brokerAPI) mayAdd(
+	r *network.Request, image *metadata.Image, client bool, topic string, partition int32,
+) *kerr.Error {
 	if client && (internalTopics[topic] || !authorizeTopic(r, security.Write, topic)) {
 		return kerr.TopicAuthorizationFailed
 	}
@@ -200,7 +215,9 @@ func (a *brokerAPI) mayAdd(r *network.Request, image *metadata.Image, client boo
 }
 
 // addOffsetsToTxn adds a group's __consumer_offsets partition to a transaction. v2 adds PRODUCER_FENCED.
-func (a *brokerAPI) addOffsetsToTxn(r *network.Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
+func (a *brokerAPI) addOffsetsToTxn(
+	r *network.Request, req *kmsg.AddOffsetsToTxnRequest,
+) *kmsg.AddOffsetsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddOffsetsToTxnResponse)
 	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
@@ -242,7 +259,8 @@ func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.En
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Txns.EndTxn(ctx, txn.EndRequest{
-		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit, Version: version, Client: txnClient(r),
+		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit,
+		Version: version, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
@@ -264,7 +282,9 @@ const txnOffsetsByID = 6
 //
 // Versions: v2 leader epoch; v3 group membership; v4 TRANSACTION_ABORTABLE; v5 implicit AddOffsetsToTxn (KIP-890); v6
 // topic ids.
-func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommitRequest) *kmsg.TxnOffsetCommitResponse {
+func (a *brokerAPI) txnOffsetCommit(
+	r *network.Request, req *kmsg.TxnOffsetCommitRequest,
+) *kmsg.TxnOffsetCommitResponse {
 	image := a.image()
 	var whole error
 	switch {
@@ -287,7 +307,8 @@ func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommi
 		for k := range topic.Partitions {
 			err := whole
 			if err == nil {
-				err = a.admitOffset(r, req.Version >= txnOffsetsByID, topic.Topic, known, found, topic.Partitions[k].Partition)
+				err = a.admitOffset(r, req.Version >= txnOffsetsByID, topic.Topic, known, found,
+					topic.Partitions[k].Partition)
 			}
 			if rejected[i][k] = err; err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
@@ -327,7 +348,8 @@ func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetC
 	defer cancel()
 	reply, err := a.Groups.TxnOffsetCommit(ctx, req, func(ctx context.Context, partition int32, add bool) error {
 		return a.Txn.Verify(ctx, replica.TxnVerification{
-			TransactionalID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Add: add,
+			TransactionalID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch,
+			Add:        add,
 			Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}},
 		})[0]
 	})
@@ -360,7 +382,9 @@ func txnOffsetCode(version int16, err error) int16 {
 }
 
 // describeTransactions returns the state of transactional ids (KIP-664).
-func (a *brokerAPI) describeTransactions(r *network.Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
+func (a *brokerAPI) describeTransactions(
+	r *network.Request, req *kmsg.DescribeTransactionsRequest,
+) *kmsg.DescribeTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 	for _, id := range req.TransactionalIDs {
 		out := kmsg.NewDescribeTransactionsResponseTransactionState()
@@ -375,7 +399,9 @@ func (a *brokerAPI) describeTransactions(r *network.Request, req *kmsg.DescribeT
 	return resp
 }
 
-func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState) {
+func (a *brokerAPI) describeTransaction(
+	r *network.Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState,
+) {
 	if !authorizeTransactionalID(r, security.Describe, id) {
 		out.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return
@@ -411,7 +437,9 @@ func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg
 
 // listTransactions lists the transactional ids that this broker coordinates (KIP-664). v1 adds a duration filter and v2
 // an id pattern.
-func (a *brokerAPI) listTransactions(r *network.Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
+func (a *brokerAPI) listTransactions(
+	r *network.Request, req *kmsg.ListTransactionsRequest,
+) *kmsg.ListTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
 	resp.UnknownStateFilters, resp.TransactionStates = []string{}, []kmsg.ListTransactionsResponseTransactionState{}
 	slices.Sort(req.ProducerIDFilters)

@@ -23,7 +23,9 @@ type markedPartition struct {
 // writeTxnMarkers appends transaction markers to local leaders and responds once the ISR has them. It is sent by
 // transaction coordinators, and by administrators to abort a hanging transaction. v2 adds the transaction version
 // (KIP-1228).
-func (a *brokerAPI) writeTxnMarkers(r *network.Request, req *kmsg.WriteTxnMarkersRequest) *kmsg.WriteTxnMarkersResponse {
+func (a *brokerAPI) writeTxnMarkers(
+	r *network.Request, req *kmsg.WriteTxnMarkersRequest,
+) *kmsg.WriteTxnMarkersResponse {
 	w := markerWriter{
 		write: func(markers []coordinator.Marker) [][]error { return a.Txn.AppendMarkers(r.Context(), markers) },
 		codes: map[markedPartition]int16{}, waiting: map[markedPartition]bool{},
@@ -58,9 +60,12 @@ type markerWriter struct {
 }
 
 // add queues a marker once for each of its partitions, except those for which reject returns an error.
-func (w *markerWriter) add(m *kmsg.WriteTxnMarkersRequestMarker, reject func(*kmsg.WriteTxnMarkersRequestMarker, markedPartition) *kerr.Error) {
+func (w *markerWriter) add(
+	m *kmsg.WriteTxnMarkersRequestMarker, reject func(*kmsg.WriteTxnMarkersRequestMarker, markedPartition) *kerr.Error,
+) {
 	marker := coordinator.Marker{
-		ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, Commit: m.Committed, CoordinatorEpoch: m.CoordinatorEpoch, Version: int16(m.TransactionVersion),
+		ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, Commit: m.Committed,
+		CoordinatorEpoch: m.CoordinatorEpoch, Version: int16(m.TransactionVersion),
 	}
 	take := func() {
 		if len(marker.Partitions) > 0 {

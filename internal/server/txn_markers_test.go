@@ -44,7 +44,10 @@ func TestMarkersAreWrittenTogether(t *testing.T) {
 	if len(calls) != 1 || len(calls[0]) != 2 || len(calls[0][0].Partitions) != 2 {
 		t.Fatalf("%+v", calls)
 	}
-	for p, want := range map[markedPartition]int16{{1, "t", 0}: 0, {1, "t", 1}: 0, {1, "t", 7}: kerr.UnknownTopicOrPartition.Code, {2, "t", 0}: kerr.UnknownServerError.Code} {
+	for p, want := range map[markedPartition]int16{
+		{1, "t", 0}: 0, {1, "t", 1}: 0, {1, "t", 7}: kerr.UnknownTopicOrPartition.Code,
+		{2, "t", 0}: kerr.UnknownServerError.Code,
+	} {
 		if got, ok := w.codes[p]; !ok || got != want {
 			t.Errorf("%v: %d, want %d", p, got, want)
 		}
@@ -64,7 +67,8 @@ func TestMarkersAreWrittenTogether(t *testing.T) {
 	add(4, 0, many...)
 	add(5, 0, many[:100]...)
 	w.flush()
-	if len(calls) != 2 || len(calls[0][0].Partitions) != maxMarkersInFlight || len(calls[1]) != 2 || len(calls[1][0].Partitions) != 500 {
+	if len(calls) != 2 || len(calls[0][0].Partitions) != maxMarkersInFlight || len(calls[1]) != 2 ||
+		len(calls[1][0].Partitions) != 500 {
 		t.Errorf("%d calls for many", len(calls))
 	}
 }

@@ -44,12 +44,17 @@ func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 }
 
 // Start listens on address and serves h until Stop.
-func Start(listen func(network, address string) (net.Listener, error), address string, h http.Handler) (*Endpoint, error) {
+func Start(
+	listen func(network, address string) (net.Listener, error), address string, h http.Handler,
+) (*Endpoint, error) {
 	l, err := listen("tcp", address)
 	if err != nil {
-		return nil, fmt.Errorf("cannot serve metrics and health on %s (set http.listen to another address): %w", address, err)
+		return nil, fmt.Errorf("cannot serve metrics and health on %s (set http.listen to another address): %w",
+			address, err)
 	}
-	e := &Endpoint{listener: l, server: &http.Server{Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute}}
+	e := &Endpoint{
+		listener: l, server: &http.Server{Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute},
+	}
 	e.serving.Go(func() {
 		// Serve returns after Stop or a permanent accept error. The node keeps running without the endpoint.
 		_ = e.server.Serve(l)

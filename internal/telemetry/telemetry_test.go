@@ -68,7 +68,8 @@ func TestEndpoint(t *testing.T) {
 	if code, body = get(t, base+"/debug/pprof/"); code != 200 || !strings.Contains(body, "goroutine") {
 		t.Fatalf("pprof: %d", code)
 	}
-	if _, err := Start(net.Listen, e.Addr().String(), nil); err == nil || !strings.Contains(err.Error(), "http.listen") {
+	if _, err := Start(net.Listen, e.Addr().String(), nil); err == nil ||
+		!strings.Contains(err.Error(), "http.listen") {
 		t.Fatalf("got %v", err)
 	}
 }
@@ -99,10 +100,13 @@ func TestMetricsText(t *testing.T) {
 	for _, want := range []string{
 		"# HELP stele_a_bytes A.\n# TYPE stele_a_bytes gauge\nstele_a_bytes 1.099511627776e+12\n",
 		"# HELP stele_things_total Things, \\\\ and\\nmore.\n# TYPE stele_things_total counter\n",
-		"stele_things_total{name=\"a\\\"\\n\\\\\uFFFD\",other=\"\"} 1.5\n", "stele_things_total{name=\"b\",other=\"x\"} 3\n",
+		"stele_things_total{name=\"a\\\"\\n\\\\\uFFFD\",other=\"\"} 1.5\n",
+		"stele_things_total{name=\"b\",other=\"x\"} 3\n",
 		"\ngo_goroutines ",
-		"stele_took_seconds_bucket{api=\"Fetch\",le=\"0.0001\"} 2\n", "stele_took_seconds_bucket{api=\"Fetch\",le=\"0.00025\"} 3\n",
-		"stele_took_seconds_bucket{api=\"Fetch\",le=\"30\"} 3\n", "stele_took_seconds_bucket{api=\"Fetch\",le=\"+Inf\"} 4\n",
+		"stele_took_seconds_bucket{api=\"Fetch\",le=\"0.0001\"} 2\n",
+		"stele_took_seconds_bucket{api=\"Fetch\",le=\"0.00025\"} 3\n",
+		"stele_took_seconds_bucket{api=\"Fetch\",le=\"30\"} 3\n",
+		"stele_took_seconds_bucket{api=\"Fetch\",le=\"+Inf\"} 4\n",
 		"stele_took_seconds_sum{api=\"Fetch\"} 60.000201\n", "stele_took_seconds_count{api=\"Fetch\"} 4\n",
 	} {
 		if !strings.Contains(out.Body.String(), want) {

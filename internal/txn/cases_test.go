@@ -25,9 +25,19 @@ func TestT002_init_rejected(t *testing.T) {
 	// INVALID_TRANSACTION_TIMEOUT.
 	t.Parallel()
 	for want, reqs := range map[error][]InitRequest{
-		ErrInvalidRequest:            {{TimeoutMs: 1, ProducerID: -1, ProducerEpoch: -1}, {ID: "x", TimeoutMs: 1, ProducerID: 5, ProducerEpoch: -1}, {ID: "x", TimeoutMs: 1, ProducerID: -1, ProducerEpoch: 3}},
-		ErrInvalidTransactionTimeout: {{ID: "x", ProducerID: -1, ProducerEpoch: -1}, {ID: "x", TimeoutMs: 900001, ProducerID: -1, ProducerEpoch: -1}},
-		nil:                          {{ID: "x", TimeoutMs: 900000, ProducerID: -1, ProducerEpoch: -1}, {ID: "x", TimeoutMs: 1, ProducerID: 4, ProducerEpoch: 0}},
+		ErrInvalidRequest: {
+			{TimeoutMs: 1, ProducerID: -1, ProducerEpoch: -1},
+			{ID: "x", TimeoutMs: 1, ProducerID: 5, ProducerEpoch: -1},
+			{ID: "x", TimeoutMs: 1, ProducerID: -1, ProducerEpoch: 3},
+		},
+		ErrInvalidTransactionTimeout: {
+			{ID: "x", ProducerID: -1, ProducerEpoch: -1},
+			{ID: "x", TimeoutMs: 900001, ProducerID: -1, ProducerEpoch: -1},
+		},
+		nil: {
+			{ID: "x", TimeoutMs: 900000, ProducerID: -1, ProducerEpoch: -1},
+			{ID: "x", TimeoutMs: 1, ProducerID: 4, ProducerEpoch: 0},
+		},
 	} {
 		for _, req := range reqs {
 			if err := (Config{}).Validate(req); !errors.Is(err, want) {
@@ -57,8 +67,10 @@ func TestT005_init_table(t *testing.T) {
 		epoch, last, expected int16
 		want                  string
 	}{
-		{3, 1, -1, "(4000,4)"}, {3, 1, 3, "(4000,4)"}, {3, 1, 1, "(4000,3)"}, {3, 1, 2, "90"}, {3, -1, 2, "90"}, {0, -1, 1, "90"},
-		{32765, -1, -1, "(4000,32766)"}, {32766, -1, -1, "(5000,0)"}, {32766, 32765, 32766, "(5000,0)"}, {32766, 32765, 32765, "90"}, {32767, -1, -1, "(5000,0)"},
+		{3, 1, -1, "(4000,4)"}, {3, 1, 3, "(4000,4)"}, {3, 1, 1, "(4000,3)"}, {3, 1, 2, "90"}, {3, -1, 2, "90"},
+		{0, -1, 1, "90"},
+		{32765, -1, -1, "(4000,32766)"}, {32766, -1, -1, "(5000,0)"}, {32766, 32765, 32766, "(5000,0)"},
+		{32766, 32765, 32765, "90"}, {32767, -1, -1, "(5000,0)"},
 	} {
 		for _, state := range []State{Empty, CompleteCommit, CompleteAbort} {
 			r := newRig(t, 2)
@@ -172,8 +184,10 @@ func TestT010_end_table_v2(t *testing.T) {
 		{Ongoing, 5, "(4000,6)", "(4000,6)", "PrepareAbort (4000,6) p0"},
 		{Ongoing, 4, "90", "90", ""}, {Ongoing, 6, "90", "90", ""},
 		{Empty, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {Empty, 4, "90", "90", ""},
-		{CompleteCommit, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteCommit, 4, "(4000,5)", "48", ""}, {CompleteCommit, 3, "90", "90", ""},
-		{CompleteAbort, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteAbort, 4, "48", "(4000,5)", ""}, {CompleteAbort, 6, "90", "90", ""},
+		{CompleteCommit, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteCommit, 4, "(4000,5)", "48", ""},
+		{CompleteCommit, 3, "90", "90", ""},
+		{CompleteAbort, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteAbort, 4, "48", "(4000,5)", ""},
+		{CompleteAbort, 6, "90", "90", ""},
 		{PrepareCommit, 4, "51", "51", ""}, {PrepareAbort, 4, "51", "51", ""},
 	} {
 		for _, commit := range []bool{true, false} {
@@ -187,8 +201,10 @@ func TestT010_end_table_v2(t *testing.T) {
 			if commit {
 				want = row.commit
 			}
-			r.want("another producer id", r.end("tx", 4001, row.epoch, Version2, commit), map[bool]string{true: "51", false: "49"}[row.state.prepared()])
-			r.want(fmt.Sprintf("%s, epoch %d, commit %t", row.state, row.epoch, commit), r.end("tx", 4000, row.epoch, Version2, commit), want)
+			r.want("another producer id", r.end("tx", 4001, row.epoch, Version2, commit),
+				map[bool]string{true: "51", false: "49"}[row.state.prepared()])
+			r.want(fmt.Sprintf("%s, epoch %d, commit %t", row.state, row.epoch, commit),
+				r.end("tx", 4000, row.epoch, Version2, commit), want)
 			if !commit && row.record != "" {
 				r.want("record", r.newest(), row.record)
 			}
@@ -206,7 +222,8 @@ func TestT011_end_table_v0(t *testing.T) {
 		state         State
 		commit, abort string
 	}{
-		{Ongoing, "0", "0"}, {PrepareCommit, "51", "51"}, {PrepareAbort, "51", "51"}, {CompleteCommit, "0", "48"}, {CompleteAbort, "48", "0"}, {Empty, "48", "48"},
+		{Ongoing, "0", "0"}, {PrepareCommit, "51", "51"}, {PrepareAbort, "51", "51"}, {CompleteCommit, "0", "48"},
+		{CompleteAbort, "48", "0"}, {Empty, "48", "48"},
 	} {
 		for _, commit := range []bool{true, false} {
 			r := newRig(t, 1)
@@ -238,7 +255,10 @@ func TestT012_overflow(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{
+		ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")},
+		lastProducerEpoch: NoEpoch,
+	})
 	r.want("end", r.end("tx", 4000, 32766, Version2, true), "(5000,0)")
 	r.want("record", r.newest(), "PrepareCommit (4000,32767) next 5000 p0")
 	r.want("markers", r.out(), "commit (4000,32767) v2 p0")
@@ -253,7 +273,10 @@ func TestT012_overflow(t *testing.T) {
 
 	r = newRig(t, 2)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{
+		ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")},
+		lastProducerEpoch: NoEpoch,
+	})
 	r.want("another, version 2", r.init("tx", -1, -1), "51")
 	r.want("record", r.newest(), "PrepareAbort (4000,32767) next 5000 p0")
 	r.mark()
@@ -262,7 +285,10 @@ func TestT012_overflow(t *testing.T) {
 
 	r = newRig(t, 1)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{
+		ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")},
+		lastProducerEpoch: NoEpoch,
+	})
 	r.want("another, version 1", r.init("tx", -1, -1), "51")
 	r.want("record", r.newest(), "PrepareAbort (4000,32767) p0")
 	r.mark()
@@ -275,7 +301,10 @@ func TestT013_timeout_of_the_last_epoch(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{
+		ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")},
+		lastProducerEpoch: NoEpoch,
+	})
 	r.noIDs = true
 	r.at(70 * second)
 	r.want("no producer id at hand", r.newest(), "Ongoing (4000,32766) p0")
@@ -285,7 +314,10 @@ func TestT013_timeout_of_the_last_epoch(t *testing.T) {
 	r.mark()
 	r.want("record", r.newest(), "CompleteAbort (5000,0) previous 4000")
 	r.want("init", r.init("tx", -1, -1), "(5000,1)")
-	r.put("damaged", Metadata{ProducerID: 4500, ProducerEpoch: math.MaxInt16, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("damaged", Metadata{
+		ProducerID: 4500, ProducerEpoch: math.MaxInt16, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")},
+		lastProducerEpoch: NoEpoch,
+	})
 	r.at(200 * second)
 	r.want("damage", r.newest(), "PrepareAbort (4500,32767) p0")
 }
@@ -345,7 +377,8 @@ func TestT027_T029_failover(t *testing.T) {
 	r.add("tx", 4000, 0, Version2, "p0", "p1")
 	r.want("end", r.end("tx", 4000, 0, Version2, true), "(4000,1)")
 	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("p0")})
-	if got := r.s.Describe("tx"); len(got.Partitions) != 1 || got.Partitions[0] != tp("p1") || got.State != PrepareCommit {
+	if got := r.s.Describe("tx"); len(got.Partitions) != 1 || got.Partitions[0] != tp("p1") ||
+		got.State != PrepareCommit {
 		t.Errorf("described while markers are out: %+v", got)
 	}
 	r.load()
@@ -421,7 +454,8 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 	r.add("open", 5000, 0, Version2, "p1", "a0")
 	r.at(5 * second)
 	d := r.s.Describe("open")
-	if d.Err != nil || d.State != Ongoing || d.TimeoutMs != 60000 || d.Start != r.start.UnixMilli() || d.ProducerID != 5000 || d.ProducerEpoch != 0 ||
+	if d.Err != nil || d.State != Ongoing || d.TimeoutMs != 60000 || d.Start != r.start.UnixMilli() ||
+		d.ProducerID != 5000 || d.ProducerEpoch != 0 ||
 		len(d.Partitions) != 2 || d.Partitions[0] != tp("a0") {
 		t.Errorf("%+v", d)
 	}
@@ -430,7 +464,8 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 	}
 	r.want("unknown", code(r.s.Describe("nobody").Err), "105")
 	for want, f := range map[string]Filter{
-		"empty open": {Duration: -1}, "": {Duration: -1, NoState: true}, "open": {Duration: -1, States: []State{Ongoing}},
+		"empty open": {Duration: -1}, "": {Duration: -1, NoState: true},
+		"open":  {Duration: -1, States: []State{Ongoing}},
 		"empty": {Duration: -1, ProducerIDs: []int64{4000}},
 	} {
 		r.want(fmt.Sprintf("%+v", f), listed(r.s.List(r.now, f)), want)
@@ -595,7 +630,9 @@ func TestInitWaitsForAnExpiryUnderWay(t *testing.T) {
 	r.init("id", -1, -1)
 	r.held = true
 	r.apply(Effects{Records: []*Record{{ID: "id"}}})
-	if fx := r.s.InitProducerID(r.now, 9, InitRequest{ID: "id", TimeoutMs: 1000, ProducerID: -1, ProducerEpoch: -1}); len(fx.Records) > 0 {
+	if fx := r.s.InitProducerID(r.now, 9, InitRequest{
+		ID: "id", TimeoutMs: 1000, ProducerID: -1, ProducerEpoch: -1,
+	}); len(fx.Records) > 0 {
 		t.Error("written:", describe(fx.Records[0]))
 	}
 }

@@ -59,7 +59,8 @@ func (s *Shard) List(now time.Time, f Filter) []Listed {
 		switch {
 		case f.NoState, len(f.States) > 0 && !slices.Contains(f.States, m.State):
 		case len(f.ProducerIDs) > 0 && !producerListed:
-		case f.Duration >= 0 && now.UnixMilli()-m.Start <= f.Duration.Milliseconds(): // Start -1 always matches, as in Kafka
+		case f.Duration >= 0 && now.UnixMilli()-m.Start <= f.Duration.Milliseconds():
+			// Start -1 always matches, as in Kafka
 		default:
 			listed = append(listed, Listed{id, m.ProducerID, m.State})
 		}

@@ -80,7 +80,8 @@ func (s *Shard) endV0(now time.Time, m *Metadata, req EndRequest) (*Metadata, er
 
 // endV2 ends a transaction and bumps the producer epoch (KIP-890).
 func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *EndReply) {
-	rotated := req.ProducerID == m.PreviousProducerID && req.ProducerEpoch == lastEpoch && m.ProducerEpoch == 0 && m.ProducerID != req.ProducerID
+	rotated := req.ProducerID == m.PreviousProducerID && req.ProducerEpoch == lastEpoch && m.ProducerEpoch == 0 &&
+		m.ProducerID != req.ProducerID
 	switch {
 	case s.busy(req.ID):
 		return nil, endError(ErrConcurrentTransactions)
@@ -89,7 +90,8 @@ func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *E
 	}
 	current := !rotated && req.ProducerEpoch == m.ProducerEpoch
 	// The previous epoch indicates a retry, unless the coordinator aborted the transaction and fenced the producer.
-	again := m.State.completed() && !m.fenced && (rotated || req.ProducerEpoch < lastEpoch && m.ProducerEpoch == req.ProducerEpoch+1)
+	again := m.State.completed() && !m.fenced &&
+		(rotated || req.ProducerEpoch < lastEpoch && m.ProducerEpoch == req.ProducerEpoch+1)
 	switch {
 	case again:
 		if m.State != completeState(req.Commit) {

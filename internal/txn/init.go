@@ -60,7 +60,8 @@ func (s *Shard) InitProducerID(now time.Time, to shard.ReplyTo, req InitRequest)
 			return fx
 		}
 		m = &Metadata{
-			ProducerID: id, PreviousProducerID: id, NextProducerID: NoProducerID, ProducerEpoch: NoEpoch, NextProducerEpoch: NoEpoch,
+			ProducerID: id, PreviousProducerID: id, NextProducerID: NoProducerID, ProducerEpoch: NoEpoch,
+			NextProducerEpoch: NoEpoch,
 			lastProducerEpoch: NoEpoch, Start: NoTime,
 		}
 	}

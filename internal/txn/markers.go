@@ -37,7 +37,8 @@ func (s *Shard) decide(id string, m *Metadata) {
 		return
 	}
 	s.outbox = append(s.outbox, Marker{
-		ID: id, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, Commit: m.State == PrepareCommit, Version: m.ClientVersion, Partitions: m.Partitions, of: out,
+		ID: id, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, Commit: m.State == PrepareCommit,
+		Version: m.ClientVersion, Partitions: m.Partitions, of: out,
 	})
 }
 
@@ -124,7 +125,8 @@ func (s *Shard) complete(now time.Time) Effects {
 
 // left returns the partitions of a transaction that have no marker yet.
 func (s *Shard) left(id string, m *Metadata) []kafka.TopicPartition {
-	if out := s.sending[id]; out != nil && m.State.prepared() && out.producerID == m.ProducerID && out.producerEpoch == m.ProducerEpoch {
+	if out := s.sending[id]; out != nil && m.State.prepared() && out.producerID == m.ProducerID &&
+		out.producerEpoch == m.ProducerEpoch {
 		return out.left
 	}
 	return m.Partitions

@@ -13,8 +13,9 @@ import (
 func drawRecord(t *rapid.T) *Record {
 	rec := &Record{ID: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "id"), Version: 1}
 	if rapid.IntRange(0, 5).Draw(t, "tombstone") > 0 {
-		rec.Value = &Metadata{ProducerID: rapid.Int64Range(0, 3).Draw(t, "producer"), ProducerEpoch: rapid.Int16Range(0, 9).Draw(t, "epoch"),
-			State: State(rapid.IntRange(0, 5).Draw(t, "state")), lastProducerEpoch: NoEpoch}
+		rec.Value = &Metadata{ProducerID: rapid.Int64Range(0, 3).Draw(t, "producer"),
+			ProducerEpoch: rapid.Int16Range(0, 9).Draw(t, "epoch"),
+			State:         State(rapid.IntRange(0, 5).Draw(t, "state")), lastProducerEpoch: NoEpoch}
 	}
 	return rec
 }
@@ -70,7 +71,9 @@ func TestT041_random_faults(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r := newRig(t, rapid.SampledFrom([]int16{0, 1, 2}).Draw(rt, "level"))
 		if rapid.Bool().Draw(rt, "late epochs") {
-			r.put("tx", Metadata{ProducerID: 3000, ProducerEpoch: 32764, State: CompleteCommit, lastProducerEpoch: NoEpoch})
+			r.put("tx", Metadata{
+				ProducerID: 3000, ProducerEpoch: 32764, State: CompleteCommit, lastProducerEpoch: NoEpoch,
+			})
 		}
 		producers := [2]model{}
 		outcomes := map[string]string{} // by producer id and marker epoch
@@ -115,16 +118,22 @@ func TestT041_random_faults(t *testing.T) {
 			switch rapid.IntRange(0, 9).Draw(rt, "what") {
 			case 0:
 				got := reply[*InitReply](r, func(to shard.ReplyTo) Effects {
-					return r.s.InitProducerID(r.now, to, InitRequest{ID: "tx", TimeoutMs: 60000, ProducerID: NoProducerID, ProducerEpoch: NoEpoch})
+					return r.s.InitProducerID(r.now, to, InitRequest{
+						ID: "tx", TimeoutMs: 60000, ProducerID: NoProducerID, ProducerEpoch: NoEpoch,
+					})
 				})
 				if got != nil && got.Err == nil {
 					*p = model{producerID: got.ProducerID, epoch: got.ProducerEpoch}
 				}
 			case 1, 2, 3:
-				r.add("tx", p.producerID, p.epoch, version, rapid.SampledFrom([]string{"p0", "p1"}).Draw(rt, "partition"))
+				r.add("tx", p.producerID, p.epoch, version,
+					rapid.SampledFrom([]string{"p0", "p1"}).Draw(rt, "partition"))
 			case 4, 5:
 				got := reply[*EndReply](r, func(to shard.ReplyTo) Effects {
-					return r.s.EndTxn(r.now, to, EndRequest{ID: "tx", ProducerID: p.producerID, ProducerEpoch: p.epoch, Version: version, Commit: rapid.Bool().Draw(rt, "commit")})
+					return r.s.EndTxn(r.now, to, EndRequest{
+						ID: "tx", ProducerID: p.producerID, ProducerEpoch: p.epoch, Version: version,
+						Commit: rapid.Bool().Draw(rt, "commit"),
+					})
 				})
 				if got != nil && got.Err == nil && version == Version2 {
 					p.producerID, p.epoch = got.ProducerID, got.ProducerEpoch

@@ -50,9 +50,11 @@ func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	}
 	v := kmsg.NewTxnMetadataValue()
 	v.Version = rec.Version
-	v.ProducerID, v.ProducerEpoch, v.TimeoutMillis, v.State = m.ProducerID, m.ProducerEpoch, m.TimeoutMs, kmsg.TransactionState(m.State)
+	v.ProducerID, v.ProducerEpoch, v.TimeoutMillis, v.State =
+		m.ProducerID, m.ProducerEpoch, m.TimeoutMs, kmsg.TransactionState(m.State)
 	v.LastUpdateTimestamp, v.StartTimestamp = m.LastUpdate, m.Start
-	v.PreviousProducerID, v.NextProducerID, v.NextProducerEpoch, v.ClientTransactionVersion = m.PreviousProducerID, m.NextProducerID, m.NextProducerEpoch, m.ClientVersion
+	v.PreviousProducerID, v.NextProducerID, v.NextProducerEpoch, v.ClientTransactionVersion =
+		m.PreviousProducerID, m.NextProducerID, m.NextProducerEpoch, m.ClientVersion
 	if m.State != Empty { // Kafka writes null for Empty
 		v.Topics = []kmsg.TxnMetadataValueTopic{}
 	}
@@ -105,8 +107,9 @@ func DecodeRecord(key, value []byte) (rec *Record, known bool, err error) {
 	}
 	m := &Metadata{
 		ProducerID: v.ProducerID, PreviousProducerID: v.PreviousProducerID, NextProducerID: v.NextProducerID,
-		ProducerEpoch: v.ProducerEpoch, NextProducerEpoch: v.NextProducerEpoch, ClientVersion: v.ClientTransactionVersion,
-		TimeoutMs: v.TimeoutMillis, State: state, LastUpdate: v.LastUpdateTimestamp, Start: v.StartTimestamp,
+		ProducerEpoch: v.ProducerEpoch, NextProducerEpoch: v.NextProducerEpoch,
+		ClientVersion: v.ClientTransactionVersion,
+		TimeoutMs:     v.TimeoutMillis, State: state, LastUpdate: v.LastUpdateTimestamp, Start: v.StartTimestamp,
 		lastProducerEpoch: NoEpoch,
 	}
 	for i := range v.Topics {

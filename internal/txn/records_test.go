@@ -29,15 +29,25 @@ func TestE110_values_of_both_versions(t *testing.T) {
 		value string
 		want  Metadata
 	}{
-		"v0 Ongoing": {"0000" + "0000000000000fa0" + "0003" + "0000ea60" + "01" + "00000001" + "000161" + "00000002" + "00000000" + "00000005" + "00000000000003e8" + "00000000000003e7",
-			Metadata{ProducerID: 4000, PreviousProducerID: -1, NextProducerID: -1, ProducerEpoch: 3, NextProducerEpoch: -1, TimeoutMs: 60000, State: Ongoing,
-				Partitions: []kafka.TopicPartition{{Topic: "a", Partition: 0}, {Topic: "a", Partition: 5}}, LastUpdate: 1000, Start: 999, lastProducerEpoch: -1}},
-		"v0 Empty": {"0000" + "0000000000000fa0" + "0000" + "0000ea60" + "00" + "ffffffff" + "00000000000003e8" + "ffffffffffffffff",
-			Metadata{ProducerID: 4000, PreviousProducerID: -1, NextProducerID: -1, NextProducerEpoch: -1, TimeoutMs: 60000, LastUpdate: 1000, Start: -1, lastProducerEpoch: -1}},
-		"v1 PrepareCommit, with all tags": {"0001" + "0000000000000fa0" + "7fff" + "0000ea60" + "02" + "02" + "0261" + "02" + "00000005" + "00" + "00000000000003e8" + "00000000000003e7" +
+		"v0 Ongoing": {"0000" + "0000000000000fa0" + "0003" + "0000ea60" + "01" + "00000001" + "000161" + "00000002" +
+			"00000000" + "00000005" + "00000000000003e8" + "00000000000003e7",
+			Metadata{ProducerID: 4000, PreviousProducerID: -1, NextProducerID: -1, ProducerEpoch: 3,
+				NextProducerEpoch: -1, TimeoutMs: 60000, State: Ongoing,
+				Partitions: []kafka.TopicPartition{{Topic: "a", Partition: 0}, {Topic: "a", Partition: 5}},
+				LastUpdate: 1000, Start: 999, lastProducerEpoch: -1}},
+		"v0 Empty": {"0000" + "0000000000000fa0" + "0000" + "0000ea60" + "00" + "ffffffff" + "00000000000003e8" +
+			"ffffffffffffffff",
+			Metadata{
+				ProducerID: 4000, PreviousProducerID: -1, NextProducerID: -1, NextProducerEpoch: -1, TimeoutMs: 60000,
+				LastUpdate: 1000, Start: -1, lastProducerEpoch: -1,
+			}},
+		"v1 PrepareCommit, with all tags": {"0001" + "0000000000000fa0" + "7fff" + "0000ea60" + "02" + "02" + "0261" +
+			"02" + "00000005" + "00" + "00000000000003e8" + "00000000000003e7" +
 			"04" + "0008" + "0000000000000fa0" + "0108" + "0000000000001388" + "0202" + "0002" + "0302" + "0007",
-			Metadata{ProducerID: 4000, PreviousProducerID: 4000, NextProducerID: 5000, ProducerEpoch: 32767, NextProducerEpoch: 7, ClientVersion: 2, TimeoutMs: 60000, State: PrepareCommit,
-				Partitions: []kafka.TopicPartition{{Topic: "a", Partition: 5}}, LastUpdate: 1000, Start: 999, lastProducerEpoch: -1}},
+			Metadata{ProducerID: 4000, PreviousProducerID: 4000, NextProducerID: 5000, ProducerEpoch: 32767,
+				NextProducerEpoch: 7, ClientVersion: 2, TimeoutMs: 60000, State: PrepareCommit,
+				Partitions: []kafka.TopicPartition{{Topic: "a", Partition: 5}}, LastUpdate: 1000, Start: 999,
+				lastProducerEpoch: -1}},
 	} {
 		rec, known, err := DecodeRecord(key, unhex(t, row.value))
 		if err != nil || !known || rec.ID != "tx-1" || !reflect.DeepEqual(*rec.Value, row.want) {
@@ -49,14 +59,16 @@ func TestE110_values_of_both_versions(t *testing.T) {
 			t.Errorf("%s: encoded to %x %x, %v", name, k, v, err)
 		}
 	}
-	extra := "0001" + "0000000000000fa0" + "0000" + "0000ea60" + "00" + "00" + "00000000000003e8" + "ffffffffffffffff" + "02" + "0202" + "0002" + "0903" + "010203"
+	extra := "0001" + "0000000000000fa0" + "0000" + "0000ea60" + "00" + "00" + "00000000000003e8" + "ffffffffffffffff" +
+		"02" + "0202" + "0002" + "0903" + "010203"
 	if rec, _, err := DecodeRecord(key, unhex(t, extra)); err != nil || rec.Value.ClientVersion != 2 {
 		t.Errorf("a tag that is not known: %+v, %v", rec, err)
 	}
 	for name, value := range map[string]string{
 		"version 2":  "0002" + "0000000000000fa0",
 		"ends early": "0001" + "0000000000000fa0" + "0000",
-		"state 9":    "0000" + "0000000000000fa0" + "0000" + "0000ea60" + "09" + "ffffffff" + "00000000000003e8" + "ffffffffffffffff",
+		"state 9": "0000" + "0000000000000fa0" + "0000" + "0000ea60" + "09" + "ffffffff" + "00000000000003e8" +
+			"ffffffffffffffff",
 		"no version": "00",
 	} {
 		var corrupt *CorruptRecordError
@@ -98,7 +110,8 @@ func FuzzDecodeRecord(f *testing.F) {
 }
 
 func kafkasSegment(t testing.TB) []byte {
-	segment, err := os.ReadFile("../../test/reference/testdata/kafka-4.4.0/datadir/__transaction_state-0/00000000000000000000.log")
+	segment, err := os.ReadFile(
+		"../../test/reference/testdata/kafka-4.4.0/datadir/__transaction_state-0/00000000000000000000.log")
 	if err != nil {
 		t.Fatal(err)
 	}

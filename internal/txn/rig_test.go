@@ -46,7 +46,10 @@ type waitingWrite struct {
 const second = time.Second
 
 func newRig(t *testing.T, level int16) *rig {
-	r := &rig{t: t, nextID: 4000, replies: map[shard.ReplyTo]shard.Response{}, level: level, start: time.UnixMilli(1_000_000), now: time.UnixMilli(1_000_000)}
+	r := &rig{
+		t: t, nextID: 4000, replies: map[shard.ReplyTo]shard.Response{}, level: level, start: time.UnixMilli(1_000_000),
+		now: time.UnixMilli(1_000_000),
+	}
 	r.config.NextProducerID = func() (int64, bool) {
 		if r.noIDs {
 			return 0, false
@@ -169,7 +172,9 @@ func reply[T shard.Response](r *rig, request func(to shard.ReplyTo) Effects) T {
 
 func (r *rig) init(id string, producerID int64, epoch int16) string {
 	got := reply[*InitReply](r, func(to shard.ReplyTo) Effects {
-		return r.s.InitProducerID(r.now, to, InitRequest{ID: id, TimeoutMs: 60000, ProducerID: producerID, ProducerEpoch: epoch})
+		return r.s.InitProducerID(r.now, to, InitRequest{
+			ID: id, TimeoutMs: 60000, ProducerID: producerID, ProducerEpoch: epoch,
+		})
 	})
 	if got == nil {
 		return "parked"
@@ -192,7 +197,9 @@ func (r *rig) add(id string, producerID int64, epoch, version int16, partitions 
 }
 
 func (r *rig) verify(id string, producerID int64, epoch int16, partitions ...string) string {
-	return r.request(AddRequest{ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: Version2, VerifyOnly: true}, partitions)
+	return r.request(AddRequest{
+		ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: Version2, VerifyOnly: true,
+	}, partitions)
 }
 
 func (r *rig) request(req AddRequest, partitions []string) string {
@@ -219,7 +226,9 @@ func (r *rig) request(req AddRequest, partitions []string) string {
 
 func (r *rig) end(id string, producerID int64, epoch, version int16, commit bool) string {
 	got := reply[*EndReply](r, func(to shard.ReplyTo) Effects {
-		return r.s.EndTxn(r.now, to, EndRequest{ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: version, Commit: commit})
+		return r.s.EndTxn(r.now, to, EndRequest{
+			ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: version, Commit: commit,
+		})
 	})
 	if got == nil {
 		return "parked"
@@ -235,8 +244,10 @@ func tp(text string) kafka.TopicPartition {
 }
 
 var codes = map[error]string{
-	ErrConcurrentTransactions: "51", ErrInvalidProducerIDMapping: "49", ErrInvalidRequest: "42", ErrInvalidTransactionTimeout: "50", ErrInvalidTxnState: "48",
-	ErrNoProducerID: "14", ErrProducerFenced: "90", ErrTransactionalIDNotFound: "105", shard.ErrCoordinatorNotAvailable: "15", shard.ErrNotCoordinator: "16",
+	ErrConcurrentTransactions: "51", ErrInvalidProducerIDMapping: "49", ErrInvalidRequest: "42",
+	ErrInvalidTransactionTimeout: "50", ErrInvalidTxnState: "48",
+	ErrNoProducerID: "14", ErrProducerFenced: "90", ErrTransactionalIDNotFound: "105",
+	shard.ErrCoordinatorNotAvailable: "15", shard.ErrNotCoordinator: "16",
 }
 
 func code(err error) string {

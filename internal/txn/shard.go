@@ -243,7 +243,8 @@ func (s *Shard) expire(now time.Time) Effects {
 	fx := Effects{Splittable: true}
 	for _, id := range s.sortedIDs() {
 		m := s.ids.Newest()[id]
-		if m.State != Empty && !m.State.completed() || s.busy(id) || m.LastUpdate > now.Add(-s.config.IDExpiration).UnixMilli() {
+		if m.State != Empty && !m.State.completed() || s.busy(id) ||
+			m.LastUpdate > now.Add(-s.config.IDExpiration).UnixMilli() {
 			continue
 		}
 		fx.Append(s.record(id, nil))

@@ -22,7 +22,9 @@ const (
 	PrepareEpochFence // never written
 )
 
-var stateNames = [...]string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
+var stateNames = [...]string{
+	"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence",
+}
 
 // String returns the state's name in the protocol.
 func (s State) String() string {

@@ -272,10 +272,14 @@ func TestMemCrashKeepsOrderOrNot(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(m.SyncDir("/"), m.SyncDir("/d"), m.Rename("/d/a", "/d/a2"), m.Rename("/d/b", "/d/b2")); err != nil {
+	if err := errors.Join(m.SyncDir("/"), m.SyncDir("/d"), m.Rename("/d/a", "/d/a2"),
+		m.Rename("/d/b", "/d/b2")); err != nil {
 		t.Fatal(err)
 	}
-	for loss, want := range map[Loss]string{LoseNothing: "[a2 b2]", LoseUnsynced: "[a b]", LoseSome: "[a b] [a2 b2] [a2 b]", LoseAny: "[a b] [a b2] [a2 b] [a2 b2]"} {
+	for loss, want := range map[Loss]string{
+		LoseNothing: "[a2 b2]", LoseUnsynced: "[a b]", LoseSome: "[a b] [a2 b2] [a2 b]",
+		LoseAny: "[a b] [a b2] [a2 b] [a2 b2]",
+	} {
 		seen := map[string]bool{}
 		for seed := range uint64(60) {
 			var names []string

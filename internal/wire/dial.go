@@ -61,7 +61,8 @@ func (e *UnsupportedVersionError) Error() string {
 	if e.Want >= 0 {
 		return fmt.Sprintf("the peer serves %s in versions %d to %d, not %d", name, e.PeerMin, e.PeerMax, e.Want)
 	}
-	return fmt.Sprintf("no common version of %s: the peer supports %d to %d, this client %d to %d", name, e.PeerMin, e.PeerMax, e.OurMin, e.OurMax)
+	return fmt.Sprintf("no common version of %s: the peer supports %d to %d, this client %d to %d", name, e.PeerMin,
+		e.PeerMax, e.OurMin, e.OurMax)
 }
 
 // Conn is a client connection. It is safe for concurrent use and pipelines requests. An I/O or protocol error closes
@@ -206,7 +207,8 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, recvBu
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
 	if err := resp.ReadFrom(body); err != nil {
-		err = fmt.Errorf("decode %s v%d response from %s: %w", kmsg.NameForKey(req.Key()), version, c.conn.RemoteAddr(), err)
+		err = fmt.Errorf("decode %s v%d response from %s: %w", kmsg.NameForKey(req.Key()), version, c.conn.RemoteAddr(),
+			err)
 		return nil, c.fail(err)
 	}
 	return resp, nil

@@ -71,7 +71,9 @@ func TestDialNegotiates(t *testing.T) {
 			return respond(h, apiVersions(0, 35, kmsg.ApiVersionsResponseApiKey{ApiKey: 18, MaxVersion: 2}))
 		case h.Key == KeyApiVersions:
 			requested = append(requested, h.Version)
-			return respond(h, apiVersions(h.Version, 0, kmsg.ApiVersionsResponseApiKey{ApiKey: 3, MinVersion: 1, MaxVersion: 8}, kmsg.ApiVersionsResponseApiKey{ApiKey: 1, MinVersion: 19, MaxVersion: 20}))
+			return respond(h, apiVersions(h.Version, 0,
+				kmsg.ApiVersionsResponseApiKey{ApiKey: 3, MinVersion: 1, MaxVersion: 8},
+				kmsg.ApiVersionsResponseApiKey{ApiKey: 1, MinVersion: 19, MaxVersion: 20}))
 		default:
 			resp := kmsg.NewPtrMetadataResponse()
 			resp.Version = h.Version
@@ -200,7 +202,8 @@ func TestConnClosesOnMalformedResponse(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte { return handle(h) })), "peer", DialOptions{})
+			c, err := Dial(t.Context(), peer(t,
+				withVersions(func(h RequestHeader, _ []byte) []byte { return handle(h) })), "peer", DialOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -217,7 +220,10 @@ func TestConnClosesOnMalformedResponse(t *testing.T) {
 func TestConnClose(t *testing.T) {
 	t.Parallel()
 	arrived := make(chan struct{})
-	c, err := Dial(t.Context(), peer(t, withVersions(func(RequestHeader, []byte) []byte { close(arrived); return nil })), "peer", DialOptions{})
+	c, err := Dial(t.Context(), peer(t, withVersions(func(RequestHeader, []byte) []byte {
+		close(arrived)
+		return nil
+	})), "peer", DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -293,7 +299,8 @@ func TestRequestIntoReusesBuffer(t *testing.T) {
 	ask := func(id string, recvBuf *[]byte) {
 		t.Helper()
 		ids <- id
-		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), recvBuf); err != nil || *resp.(*kmsg.MetadataResponse).ClusterID != id {
+		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), recvBuf); err != nil ||
+			*resp.(*kmsg.MetadataResponse).ClusterID != id {
 			t.Fatalf("%+v, %v", resp, err)
 		}
 	}

@@ -164,7 +164,8 @@ func (f *FetchResponse) BufferSize() int {
 		for j := range f.Topics[i].Partitions {
 			p := &f.Topics[i].Partitions[j]
 			n += 96 + 17*len(p.AbortedTransactions)
-			if !f.NoCopy && p.Range.Length > 0 && p.Range.Length < SendfileThreshold && inline+p.Range.Length <= maxInline {
+			if !f.NoCopy && p.Range.Length > 0 && p.Range.Length < SendfileThreshold &&
+				inline+p.Range.Length <= maxInline {
 				inline += p.Range.Length
 			} else if p.Range.Length == 0 {
 				n += len(p.RecordBatches)

@@ -40,7 +40,8 @@ func drawFetch(t *rapid.T, version int16) *kmsg.FetchRequest {
 		topic.Topic, topic.TopicID = name()
 		for range rapid.IntRange(0, 4).Draw(t, "partitions") {
 			p := kmsg.NewFetchRequestTopicPartition()
-			p.Partition, p.FetchOffset, p.PartitionMaxBytes = i32.Draw(t, "p"), i64.Draw(t, "offset"), i32.Draw(t, "bytes")
+			p.Partition, p.FetchOffset, p.PartitionMaxBytes =
+				i32.Draw(t, "p"), i64.Draw(t, "offset"), i32.Draw(t, "bytes")
 			if version >= 5 {
 				p.LogStartOffset = i64.Draw(t, "start")
 			}
@@ -261,7 +262,8 @@ func drawFetchResponse(t *rapid.T, version int16, file memFile) (*FetchResponse,
 		for range rapid.IntRange(0, 4).Draw(t, "partitions") {
 			p := drawFetchedPartition(t, version)
 			op := FetchResponsePartition{FetchResponseTopicPartition: p}
-			if n := rapid.SampledFrom([]int{0, 1, 500, SendfileThreshold - 1, SendfileThreshold, 200_000}).Draw(t, "length"); n > 0 {
+			if n := rapid.SampledFrom([]int{0, 1, 500, SendfileThreshold - 1, SendfileThreshold, 200_000}).Draw(t,
+				"length"); n > 0 {
 				at := rapid.IntRange(0, len(file)-n).Draw(t, "position")
 				op.Range = FileRange{File: file, Position: int64(at), Length: n}
 				p.RecordBatches = file[at : at+n]

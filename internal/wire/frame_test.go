@@ -20,7 +20,10 @@ func TestFrameSizeIsRejectedBeforeAllocation(t *testing.T) {
 	for _, c := range []struct {
 		size int64
 		ok   bool
-	}{{0x7fffffff, false}, {-1, false}, {-1 << 31, false}, {0, false}, {7, false}, {8, true}, {DefaultMaxFrame, true}, {DefaultMaxFrame + 1, false}} {
+	}{
+		{0x7fffffff, false}, {-1, false}, {-1 << 31, false}, {0, false}, {7, false}, {8, true}, {DefaultMaxFrame, true},
+		{DefaultMaxFrame + 1, false},
+	} {
 		head := binary.BigEndian.AppendUint32(nil, uint32(c.size))
 		n, err := ParseFrameSize(head, DefaultMaxFrame)
 		var rejected *FrameSizeError
@@ -52,7 +55,10 @@ func TestReadBodyWhole(t *testing.T) {
 		for i := range want {
 			want[i] = byte(i >> 4)
 		}
-		for _, r := range []io.Reader{bytes.NewReader(want), iotest.HalfReader(bytes.NewReader(want)), iotest.DataErrReader(bytes.NewReader(want))} {
+		for _, r := range []io.Reader{
+			bytes.NewReader(want), iotest.HalfReader(bytes.NewReader(want)),
+			iotest.DataErrReader(bytes.NewReader(want)),
+		} {
 			b, err := ReadBody(r, n)
 			if err != nil || !bytes.Equal(b.B, want) {
 				t.Fatalf("%d bytes: %v", n, err)
@@ -82,7 +88,8 @@ func TestRequestHeaderRoundTrip(t *testing.T) {
 		if err != nil || string(rest) != "body" {
 			t.Fatalf("%s %d: rest %q, %v", api.Name, version, rest, err)
 		}
-		if h.Key != api.Key || h.Version != version || h.CorrelationID != corr || client != nil && h.ClientID != *client {
+		if h.Key != api.Key || h.Version != version || h.CorrelationID != corr ||
+			client != nil && h.ClientID != *client {
 			t.Fatalf("got %+v", h)
 		}
 		for n := range len(frame) - 4 {

@@ -14,7 +14,8 @@ func TestQuorumPeerMessages(t *testing.T) {
 		Messages: [][]byte{{4, 5, 6}, {}, {7}},
 	}
 	resp := &QuorumPeerResponse{
-		ErrorCode: 8, ErrorMessage: &text, NewestVersion: 1, ClusterID: "c", NodeID: 7, DirectoryID: [16]byte{9}, Voters: []byte{1}, Formed: true, Self: []byte{2, 3},
+		ErrorCode: 8, ErrorMessage: &text, NewestVersion: 1, ClusterID: "c", NodeID: 7, DirectoryID: [16]byte{9},
+		Voters: []byte{1}, Formed: true, Self: []byte{2, 3},
 	}
 	body := req.AppendTo(nil)
 	got := new(QuorumPeerRequest)

@@ -119,7 +119,9 @@ func FuzzDecodeProduce(f *testing.F) {
 	for v := int16(3); v <= 13; v++ {
 		req := kmsg.NewPtrProduceRequest()
 		req.Version = v
-		req.Topics = []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("records")}}}}
+		req.Topics = []kmsg.ProduceRequestTopic{
+			{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("records")}}},
+		}
 		f.Add(v, req.AppendTo(nil))
 	}
 	f.Fuzz(func(t *testing.T, version int16, body []byte) {
@@ -150,7 +152,9 @@ func FuzzDecodeProduce(f *testing.F) {
 func TestDecodeProduceRejectsEmptyFloods(t *testing.T) {
 	t.Parallel()
 	many := kmsg.ProduceRequestTopic{Topic: "t", Partitions: make([]kmsg.ProduceRequestTopicPartition, 50_000)}
-	for name, topics := range map[string][]kmsg.ProduceRequestTopic{"partitions": {many}, "topics": make([]kmsg.ProduceRequestTopic, 50_000)} {
+	for name, topics := range map[string][]kmsg.ProduceRequestTopic{
+		"partitions": {many}, "topics": make([]kmsg.ProduceRequestTopic, 50_000),
+	} {
 		req := kmsg.NewPtrProduceRequest()
 		req.Version, req.Topics = 9, topics
 		var got kmsg.ProduceRequest

@@ -26,7 +26,10 @@ func TestCheckCounts(t *testing.T) {
 		"tagged":               {&kmsg.DeleteGroupsRequest{Version: 2}, []byte{1, 1, 9, 1, 7}, false},
 		"allowed null":         {&kmsg.MetadataRequest{Version: 1}, []byte{0xff, 0xff, 0xff, 0xff}, false},
 		"allowed compact null": {&kmsg.MetadataRequest{Version: 12}, []byte{0, 0, 0, 0}, false},
-		"a null inside":        {&kmsg.OffsetDeleteRequest{Version: 0}, []byte{0, 1, 'g', 0, 0, 0, 1, 0, 1, 't', 0xff, 0xff, 0xff, 0xff}, true},
+		"a null inside": {
+			&kmsg.OffsetDeleteRequest{Version: 0}, []byte{0, 1, 'g', 0, 0, 0, 1, 0, 1, 't', 0xff, 0xff, 0xff, 0xff},
+			true,
+		},
 	} {
 		if err := c.req.ReadFrom(c.body); err != nil {
 			t.Errorf("%s: %v", name, err)

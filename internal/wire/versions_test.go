@@ -67,11 +67,13 @@ func TestTableIsKafkas(t *testing.T) {
 			a, ok := Lookup(k.APIKey)
 			switch {
 			case !ok:
-				t.Errorf("%s: Kafka has key %d, versions %d to %d, we do not", listener, k.APIKey, k.MinVersion, k.MaxVersion)
+				t.Errorf("%s: Kafka has key %d, versions %d to %d, we do not", listener, k.APIKey, k.MinVersion,
+					k.MaxVersion)
 			case a.Scopes&scope == 0:
 				t.Errorf("%s: Kafka serves %s here, we do not", listener, a.Name)
 			case a.Min != k.MinVersion || a.Max != k.MaxVersion:
-				t.Errorf("%s: %s is %d to %d at Kafka, %d to %d here", listener, a.Name, k.MinVersion, k.MaxVersion, a.Min, a.Max)
+				t.Errorf("%s: %s is %d to %d at Kafka, %d to %d here", listener, a.Name, k.MinVersion, k.MaxVersion,
+					a.Min, a.Max)
 			}
 		}
 		for _, a := range APIs() {

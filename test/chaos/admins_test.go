@@ -51,7 +51,10 @@ var errRejected = errors.New("refused")
 
 func startAdmins(front *node, random *rand.Rand) *admins {
 	ctx, cancel := context.WithCancel(context.Background())
-	a := &admins{front: front, cancel: cancel, things: map[string]*resource{}, ids: map[int64]bool{}, acked: map[string]int64{}, unknown: map[string]int64{}, refused: map[string]int64{}}
+	a := &admins{
+		front: front, cancel: cancel, things: map[string]*resource{}, ids: map[int64]bool{}, acked: map[string]int64{},
+		unknown: map[string]int64{}, refused: map[string]int64{},
+	}
 	for worker := range 4 {
 		r := rand.New(rand.NewPCG(random.Uint64(), random.Uint64()))
 		a.wg.Go(func() { a.topics(ctx, worker, r) })
@@ -139,7 +142,8 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 			made++
 			partitions, retention := 1+random.IntN(3), strconv.Itoa(1_000_000+random.IntN(1_000_000))
 			a.change(ctx, "create", t, topicState(partitions, retention), func(ctx context.Context) error {
-				_, err := admin.CreateTopic(ctx, int32(partitions), 3, map[string]*string{"retention.ms": &retention}, t.name)
+				_, err := admin.CreateTopic(ctx, int32(partitions), 3, map[string]*string{"retention.ms": &retention},
+					t.name)
 				return rejectedIf(err, kerr.InvalidReplicationFactor)
 			})
 			live = append(live, t)
@@ -158,17 +162,20 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 				if partitions >= 6 {
 					continue
 				}
-				a.change(ctx, "add partitions", t, topicState(partitions+1, retention), func(ctx context.Context) error {
-					resp, err := admin.UpdatePartitions(ctx, partitions+1, t.name)
-					if err == nil {
-						err = resp.Error()
-					}
-					return rejectedIf(err, kerr.InvalidReplicationFactor)
-				})
+				a.change(ctx, "add partitions", t, topicState(partitions+1, retention),
+					func(ctx context.Context) error {
+						resp, err := admin.UpdatePartitions(ctx, partitions+1, t.name)
+						if err == nil {
+							err = resp.Error()
+						}
+						return rejectedIf(err, kerr.InvalidReplicationFactor)
+					})
 			default:
 				other := strconv.Itoa(1_000_000 + random.IntN(1_000_000))
 				a.change(ctx, "config", t, topicState(partitions, other), func(ctx context.Context) error {
-					resp, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &other}}, t.name)
+					resp, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{
+						{Op: kadm.SetConfig, Name: "retention.ms", Value: &other},
+					}, t.name)
 					for _, r := range resp {
 						err = errors.Join(err, r.Err)
 					}
@@ -267,7 +274,8 @@ func (a *admins) totals() string {
 	}
 	var all []string
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
-		all = append(all, fmt.Sprintf("%s: %d acknowledged, %d refused, %d of unknown outcome", kind, a.acked[kind], a.refused[kind], a.unknown[kind]))
+		all = append(all, fmt.Sprintf("%s: %d acknowledged, %d refused, %d of unknown outcome", kind, a.acked[kind],
+			a.refused[kind], a.unknown[kind]))
 	}
 	return strings.Join(all, "; ")
 }
@@ -332,7 +340,8 @@ func statesAt(ctx context.Context, addr string) (map[string]string, error) {
 		}
 		partitions[*t.Topic] = len(t.Partitions)
 		one := kmsg.NewDescribeConfigsRequestResource()
-		one.ResourceType, one.ResourceName, one.ConfigNames = kmsg.ConfigResourceTypeTopic, *t.Topic, []string{"retention.ms"}
+		one.ResourceType, one.ResourceName, one.ConfigNames =
+			kmsg.ConfigResourceTypeTopic, *t.Topic, []string{"retention.ms"}
 		configs.Resources = append(configs.Resources, one)
 	}
 	if len(configs.Resources) > 0 {

@@ -102,7 +102,8 @@ func (c *audit) awaitEnd(t *testing.T, group string, topics ...string) {
 		for slices.Contains(topics, r.Topic) && position(r.topicPartition) <= r.Offset {
 			select {
 			case <-deadline:
-				t.Fatalf("%s stays at offset %d of %v, though %d was acknowledged", group, position(r.topicPartition), r.topicPartition, r.Offset)
+				t.Fatalf("%s stays at offset %d of %v, though %d was acknowledged", group, position(r.topicPartition),
+					r.topicPartition, r.Offset)
 			case <-time.After(50 * time.Millisecond):
 			}
 		}
@@ -140,7 +141,8 @@ func (c *audit) take(t *testing.T, nodes []*node) {
 				why = gapCompacted
 			}
 			if why == "" {
-				c.history.fault("%s skipped %v offset %d, where the log has %v", group, tp, offset, logs[0].records[offset])
+				c.history.fault("%s skipped %v offset %d, where the log has %v", group, tp, offset,
+					logs[0].records[offset])
 			}
 			gaps[why]++
 		}
@@ -148,7 +150,8 @@ func (c *audit) take(t *testing.T, nodes []*node) {
 	if _, _, wrong := c.history.snapshot(); len(wrong) > 0 {
 		t.Fatalf("the census found %d faults:\n%s", len(wrong), strings.Join(wrong[:min(20, len(wrong))], "\n"))
 	}
-	t.Logf("census: %d acknowledged records in each of %d replicas; offsets that consumers skipped: %v", len(records), len(nodes), gaps)
+	t.Logf("census: %d acknowledged records in each of %d replicas; offsets that consumers skipped: %v", len(records),
+		len(nodes), gaps)
 	if gaps[gapControl] == 0 || gaps[gapAborted] == 0 || gaps[gapCompacted] == 0 {
 		t.Error("consumers did not meet every kind of gap")
 	}
@@ -156,7 +159,9 @@ func (c *audit) take(t *testing.T, nodes []*node) {
 
 // checkReplica compares a log with the acknowledged keys, the consumed records and the other replicas, and adds its
 // records to known.
-func (c *audit) checkReplica(name string, tp topicPartition, log replicaLog, promised map[int64]string, known map[int64]identity) {
+func (c *audit) checkReplica(
+	name string, tp topicPartition, log replicaLog, promised map[int64]string, known map[int64]identity,
+) {
 	for offset, key := range promised {
 		if log.records[offset].key != key && !log.compacted(tp, offset, key) {
 			c.history.fault("%s offset %d: %s was acknowledged, the log has %v", name, offset, key, log.records[offset])
@@ -164,7 +169,8 @@ func (c *audit) checkReplica(name string, tp topicPartition, log replicaLog, pro
 	}
 	for offset, shown := range c.view(tp).shown {
 		if log.hidden[offset] != "" || log.records[offset] != shown && !log.compacted(tp, offset, shown.key) {
-			c.history.fault("%s offset %d: consumers were shown %v, the log has %v %s", name, offset, shown, log.records[offset], log.hidden[offset])
+			c.history.fault("%s offset %d: consumers were shown %v, the log has %v %s", name, offset, shown,
+				log.records[offset], log.hidden[offset])
 		}
 	}
 	for offset, r := range log.records {
@@ -198,7 +204,8 @@ func (c *audit) readReplica(t *testing.T, dir string) replicaLog {
 		if err != nil {
 			t.Fatal(err)
 		}
-		read, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{KeepControlRecords: true}, &kmsg.FetchResponseTopicPartition{RecordBatches: batches}, decompressor, nil)
+		read, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{KeepControlRecords: true},
+			&kmsg.FetchResponseTopicPartition{RecordBatches: batches}, decompressor, nil)
 		if read.Err != nil {
 			t.Fatalf("%s: %v", segment, read.Err)
 		}
@@ -225,7 +232,8 @@ func (c *audit) readReplica(t *testing.T, dir string) replicaLog {
 				producer, digits, _ := strings.Cut(rest, "-")
 				number, err := strconv.Atoi(digits)
 				if err != nil || number < least[producer] {
-					c.history.fault("%s offset %d: %s follows number %d of its producer", dir, r.Offset, id.key, least[producer]-1)
+					c.history.fault("%s offset %d: %s follows number %d of its producer", dir, r.Offset, id.key,
+						least[producer]-1)
 				}
 				least[producer] = number + 1
 			}

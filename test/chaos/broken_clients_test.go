@@ -121,7 +121,8 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 			c.Close()
 		}
 	}
-	t.Logf("before: %v; with 900 of them: %v; %v later: %v; peak %d MB; bystander %v", before, during, took.Round(100*time.Millisecond), after, peak>>20, served)
+	t.Logf("before: %v; with 900 of them: %v; %v later: %v; peak %d MB; bystander %v", before, during,
+		took.Round(100*time.Millisecond), after, peak>>20, served)
 	if !gone(after) || took > 12*time.Second {
 		t.Errorf("what vanished is still there after %v: %v instead of %v", took, after, before)
 	}

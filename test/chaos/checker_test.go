@@ -44,7 +44,10 @@ type seenLog struct {
 const overlap = 500
 
 func newChecker(t *testing.T, n *node, l *history, topics ...string) *checker {
-	return &checker{t: t, node: n, history: l, topics: topics, logs: map[topicPartition]*seenLog{}, epochs: map[topicPartition]int32{}, generations: map[string]string{}}
+	return &checker{
+		t: t, node: n, history: l, topics: topics, logs: map[topicPartition]*seenLog{},
+		epochs: map[topicPartition]int32{}, generations: map[string]string{},
+	}
 }
 
 // check verifies the history. If whole is set, it rereads all logs from the start.
@@ -73,7 +76,8 @@ func (j *checker) check(when string, whole bool) {
 	if len(wrong) > 20 {
 		more = fmt.Sprintf("\nand %d more", len(wrong)-20)
 	}
-	j.t.Fatalf("%s: %s%s\nthe broker said:\n%s", when, strings.Join(wrong[:min(20, len(wrong))], "\n"), more, j.node.log())
+	j.t.Fatalf("%s: %s%s\nthe broker said:\n%s", when, strings.Join(wrong[:min(20, len(wrong))], "\n"), more,
+		j.node.log())
 }
 
 // leaderEpochs checks that leader epochs never decrease.
@@ -85,7 +89,8 @@ func (j *checker) leaderEpochs(ctx context.Context, admin *kadm.Client) (wrong [
 	m.Topics.EachPartition(func(p kadm.PartitionDetail) {
 		tp := topicPartition{p.Topic, p.Partition}
 		if p.LeaderEpoch < j.epochs[tp] {
-			wrong = append(wrong, fmt.Sprintf("%s-%d: leader epoch fell from %d to %d", p.Topic, p.Partition, j.epochs[tp], p.LeaderEpoch))
+			wrong = append(wrong, fmt.Sprintf("%s-%d: leader epoch fell from %d to %d", p.Topic, p.Partition,
+				j.epochs[tp], p.LeaderEpoch))
 		}
 		j.epochs[tp] = p.LeaderEpoch
 	})
@@ -108,7 +113,8 @@ func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wro
 		tp := topicPartition{end.Topic, end.Partition}
 		start, _ := starts.Lookup(end.Topic, end.Partition)
 		if end.Err != nil || start.Err != nil || start.Offset != 0 {
-			wrong = append(wrong, fmt.Sprintf("%s-%d: from %d (%v) to %d (%v)", end.Topic, end.Partition, start.Offset, start.Err, end.Offset, end.Err))
+			wrong = append(wrong, fmt.Sprintf("%s-%d: from %d (%v) to %d (%v)", end.Topic, end.Partition, start.Offset,
+				start.Err, end.Offset, end.Err))
 			return
 		}
 		seen := j.logs[tp]
@@ -121,7 +127,8 @@ func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wro
 			at = 0
 		}
 		if end.Offset < seen.end {
-			wrong = append(wrong, fmt.Sprintf("%s-%d: the end offset fell from %d to %d", end.Topic, end.Partition, seen.end, end.Offset))
+			wrong = append(wrong, fmt.Sprintf("%s-%d: the end offset fell from %d to %d", end.Topic, end.Partition,
+				seen.end, end.Offset))
 		}
 		if end.Offset <= at {
 			return
@@ -135,7 +142,8 @@ func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wro
 	if len(left) == 0 {
 		return wrong
 	}
-	c := j.node.client(kgo.ConsumePartitions(from), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(50*time.Millisecond))
+	c := j.node.client(kgo.ConsumePartitions(from), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.FetchMaxWait(50*time.Millisecond))
 	defer c.Close()
 	last := map[topicPartition]int64{}
 	for len(left) > 0 {
@@ -149,7 +157,8 @@ func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wro
 		fetches.EachRecord(func(r *kgo.Record) {
 			tp := topicPartition{r.Topic, r.Partition}
 			if before, ok := last[tp]; ok && r.Offset != before+1 {
-				wrong = append(wrong, fmt.Sprintf("%s-%d: offset %d follows %d", r.Topic, r.Partition, r.Offset, before))
+				wrong = append(wrong, fmt.Sprintf("%s-%d: offset %d follows %d", r.Topic, r.Partition, r.Offset,
+					before))
 			}
 			last[tp] = r.Offset
 			wrong = append(wrong, j.logs[tp].add(r)...)
@@ -166,7 +175,9 @@ func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wro
 
 // listed retries ListOffsets on retriable errors: a new leader may not know its high watermark yet, and metadata may
 // name a dead one.
-func listed[O interface{ Error() error }](ctx context.Context, topics []string, list func(context.Context, ...string) (O, error)) (O, error) {
+func listed[O interface{ Error() error }](
+	ctx context.Context, topics []string, list func(context.Context, ...string) (O, error),
+) (O, error) {
 	for {
 		offsets, err := list(ctx, topics...)
 		if err == nil {
@@ -192,7 +203,8 @@ func (s *seenLog) add(r *kgo.Record) (wrong []string) {
 	}
 	if r.Offset < s.end {
 		if s.keys[r.Offset] != key || s.epochs[r.Offset] != r.LeaderEpoch {
-			wrong = append(wrong, fmt.Sprintf("%s: was %q of epoch %d, is %q of epoch %d", at, s.keys[r.Offset], s.epochs[r.Offset], key, r.LeaderEpoch))
+			wrong = append(wrong, fmt.Sprintf("%s: was %q of epoch %d, is %q of epoch %d", at, s.keys[r.Offset],
+				s.epochs[r.Offset], key, r.LeaderEpoch))
 		}
 		return wrong
 	}
@@ -222,21 +234,25 @@ func (j *checker) acknowledged(records []acked) (wrong []string) {
 			wrong = append(wrong, fmt.Sprintf("%s-%d was not read", r.Topic, r.Partition))
 		case r.Offset < 0:
 			if !slices.Contains(seen.keys, r.Key) {
-				wrong = append(wrong, fmt.Sprintf("%s-%d: %s was acknowledged and is missing", r.Topic, r.Partition, r.Key))
+				wrong = append(wrong, fmt.Sprintf("%s-%d: %s was acknowledged and is missing", r.Topic, r.Partition,
+					r.Key))
 			}
 		case r.Offset >= seen.end || seen.keys[r.Offset] != r.Key:
 			is := "nothing"
 			if r.Offset < seen.end {
 				is = seen.keys[r.Offset]
 			}
-			wrong = append(wrong, fmt.Sprintf("%s-%d offset %d: %s was acknowledged there, now there is %s (end %d)", r.Topic, r.Partition, r.Offset, r.Key, is, seen.end))
+			wrong = append(wrong, fmt.Sprintf("%s-%d offset %d: %s was acknowledged there, now there is %s (end %d)",
+				r.Topic, r.Partition, r.Offset, r.Key, is, seen.end))
 		}
 	}
 	return wrong
 }
 
 // offsets checks that no committed offset is behind an acknowledged commit, and that each kept its leader epoch.
-func (j *checker) offsets(ctx context.Context, admin *kadm.Client, commits map[string]map[topicPartition]commit) (wrong []string) {
+func (j *checker) offsets(
+	ctx context.Context, admin *kadm.Client, commits map[string]map[topicPartition]commit,
+) (wrong []string) {
 	for group, promised := range commits {
 		stored, err := listed(ctx, nil, func(ctx context.Context, _ ...string) (kadm.OffsetResponses, error) {
 			return admin.FetchOffsets(ctx, group)
@@ -249,12 +265,15 @@ func (j *checker) offsets(ctx context.Context, admin *kadm.Client, commits map[s
 			got, ok := stored.Lookup(tp.Topic, tp.Partition)
 			switch {
 			case !ok || got.Err != nil:
-				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now there is nothing (%v)", group, tp.Topic, tp.Partition, want.Offset, got.Err))
+				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now there is nothing (%v)", group, tp.Topic,
+					tp.Partition, want.Offset, got.Err))
 			case got.At < want.Offset && j.history.mayComeLate(groupOffset{group, tp, got.At}):
 			case got.At < want.Offset:
-				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now it is %d", group, tp.Topic, tp.Partition, want.Offset, got.At))
+				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now it is %d", group, tp.Topic,
+					tp.Partition, want.Offset, got.At))
 			case got.At == want.Offset && got.LeaderEpoch != want.Epoch, got.LeaderEpoch < want.Epoch:
-				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d of epoch %d, now it is %d of epoch %d", group, tp.Topic, tp.Partition, want.Offset, want.Epoch, got.At, got.LeaderEpoch))
+				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d of epoch %d, now it is %d of epoch %d",
+					group, tp.Topic, tp.Partition, want.Offset, want.Epoch, got.At, got.LeaderEpoch))
 			}
 		}
 	}

@@ -52,9 +52,11 @@ func (c *cluster) add(settings ...string) *node {
 	n := newNode(c.t)
 	n.data, n.host, n.port, n.wrap = filepath.Join(disk, "data"), w.name(h), 9092, w.enter(h)
 	n.settings = append([]string{
-		fmt.Sprint("node.id=", h), "cluster.id=chaos", "listeners=PLAINTEXT://:9092,CONTROLLER://:9093", "http.listen=:9644",
+		fmt.Sprint("node.id=", h), "cluster.id=chaos", "listeners=PLAINTEXT://:9092,CONTROLLER://:9093",
+		"http.listen=:9644",
 		fmt.Sprintf("controller.quorum.voters=1@%s:9093,2@%s:9093,3@%s:9093", w.name(1), w.name(2), w.name(3)),
-		"offsets.topic.num.partitions=4", "transaction.state.log.num.partitions=4", "group.initial.rebalance.delay.ms=0",
+		"offsets.topic.num.partitions=4", "transaction.state.log.num.partitions=4",
+		"group.initial.rebalance.delay.ms=0",
 	}, settings...)
 	c.nodes, c.disks = append(c.nodes, n), append(c.disks, disk)
 	return n
@@ -124,7 +126,8 @@ func (c *cluster) settled(when string, topics ...string) {
 		}
 		select {
 		case <-ctx.Done():
-			c.t.Fatalf("%s: the nodes do not agree that all replicas are in sync: %v %q\n%s", when, err, views, c.logs())
+			c.t.Fatalf("%s: the nodes do not agree that all replicas are in sync: %v %q\n%s", when, err, views,
+				c.logs())
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
@@ -192,12 +195,14 @@ func (c *cluster) awaitLog(i int, text string) {
 	}
 }
 
-// command runs one of stele's commands against the cluster, again for a while if it fails: an election may be under way.
+// command runs one of stele's commands against the cluster, again for a while if it fails: an election may be under
+// way.
 func (c *cluster) command(args []string) string {
 	c.t.Helper()
 	deadline := time.Now().Add(60 * time.Second)
 	for {
-		out, err := exec.Command(stele, append(args, "--bootstrap-server", strings.Join(c.front.seeds, ","))...).CombinedOutput()
+		out, err := exec.Command(stele,
+			append(args, "--bootstrap-server", strings.Join(c.front.seeds, ","))...).CombinedOutput()
 		if err == nil {
 			return string(out)
 		}
@@ -223,7 +228,8 @@ func (c *cluster) finish() {
 func (c *cluster) active() int {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, stele, "cluster", "voters", "list", "--bootstrap-server", strings.Join(c.front.seeds, ",")).Output()
+	out, err := exec.CommandContext(ctx, stele, "cluster", "voters", "list", "--bootstrap-server",
+		strings.Join(c.front.seeds, ",")).Output()
 	if m := regexp.MustCompile(`(?m)^([123])\s.*\sleader\s`).FindSubmatch(out); err == nil && m != nil {
 		return int(m[1][0] - '1')
 	}

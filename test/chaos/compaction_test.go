@@ -46,7 +46,9 @@ type profiles struct {
 func newProfiles(t *testing.T, n *node) *profiles {
 	p := &profiles{t: t, n: n, acked: map[string]version{}, ends: map[topicPartition]int64{}}
 	configs := map[string]*string{}
-	for name, value := range map[string]string{"cleanup.policy": "compact", "internal.segment.bytes": "49152", "min.cleanable.dirty.ratio": "0.01"} {
+	for name, value := range map[string]string{
+		"cleanup.policy": "compact", "internal.segment.bytes": "49152", "min.cleanable.dirty.ratio": "0.01",
+	} {
 		configs[name] = &value
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -59,7 +61,8 @@ func newProfiles(t *testing.T, n *node) *profiles {
 
 // write updates the keys in turn until the load stops, then waits for outstanding responses.
 func (p *profiles) write(o *load) {
-	c := p.n.client(kgo.RequiredAcks(kgo.AllISRAcks()), kgo.StopProducerOnDataLossDetected(), kgo.MaxBufferedRecords(200), kgo.UnknownTopicRetries(-1), kgo.ProducerBatchMaxBytes(16<<10))
+	c := p.n.client(kgo.RequiredAcks(kgo.AllISRAcks()), kgo.StopProducerOnDataLossDetected(),
+		kgo.MaxBufferedRecords(200), kgo.UnknownTopicRetries(-1), kgo.ProducerBatchMaxBytes(16<<10))
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for counter := 1; ; {
@@ -128,7 +131,8 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 	ends.Each(func(end kadm.ListedOffset) {
 		tp := topicPartition{end.Topic, end.Partition}
 		if end.Offset < promised[tp] {
-			wrong = append(wrong, fmt.Sprintf("%s-%d ends at %d, %d were acknowledged", tp.Topic, tp.Partition, end.Offset, promised[tp]))
+			wrong = append(wrong, fmt.Sprintf("%s-%d ends at %d, %d were acknowledged", tp.Topic, tp.Partition,
+				end.Offset, promised[tp]))
 		}
 		if end.Offset > 0 {
 			from[end.Partition], left[tp] = kgo.NewOffset().At(0), end.Offset
@@ -137,7 +141,8 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 	if len(left) == 0 {
 		return wrong
 	}
-	reader := p.n.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{profilesTopic: from}), kgo.FetchMaxWait(50*time.Millisecond))
+	reader := p.n.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{profilesTopic: from}),
+		kgo.FetchMaxWait(50*time.Millisecond))
 	defer reader.Close()
 	last, found, gone := map[topicPartition]int64{}, map[string]version{}, 0
 	for len(left) > 0 {
@@ -167,7 +172,8 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 			gone += int(r.Offset - last[tp])
 			last[tp] = r.Offset
 			if before := found[key]; counter <= before.counter {
-				wrong = append(wrong, fmt.Sprintf("%s: %s is %d, was %d before it at %d", at, key, counter, before.counter, before.offset))
+				wrong = append(wrong, fmt.Sprintf("%s: %s is %d, was %d before it at %d", at, key, counter,
+					before.counter, before.offset))
 			}
 			found[key] = version{tp, counter, r.Offset}
 			if r.Offset+1 >= left[tp] {
@@ -180,8 +186,10 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 	}
 	for key, want := range acked {
 		got := found[key]
-		if got.counter < want.counter || got.counter == want.counter && (got.offset != want.offset || got.tp != want.tp) {
-			wrong = append(wrong, fmt.Sprintf("%s: %s was acknowledged as %d at %d, is %d at %d", profilesTopic, key, want.counter, want.offset, got.counter, got.offset))
+		if got.counter < want.counter ||
+			got.counter == want.counter && (got.offset != want.offset || got.tp != want.tp) {
+			wrong = append(wrong, fmt.Sprintf("%s: %s was acknowledged as %d at %d, is %d at %d", profilesTopic, key,
+				want.counter, want.offset, got.counter, got.offset))
 		}
 	}
 	p.mu.Lock()

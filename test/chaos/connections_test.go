@@ -131,7 +131,8 @@ func listEnd(topic string) *kmsg.ListOffsetsRequest {
 // fetchOf builds a Fetch request for partition 0.
 func fetchOf(topic string, offset int64, maxBytes int32, wait time.Duration, minBytes int32) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.MaxBytes, req.MinBytes, req.MaxWaitMillis, req.SessionEpoch = 12, maxBytes, minBytes, int32(wait.Milliseconds()), -1
+	req.Version, req.MaxBytes, req.MinBytes, req.MaxWaitMillis, req.SessionEpoch =
+		12, maxBytes, minBytes, int32(wait.Milliseconds()), -1
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.FetchOffset, p.PartitionMaxBytes = offset, maxBytes
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
@@ -202,8 +203,10 @@ func TestCrowd(t *testing.T) {
 	if err := json.Unmarshal([]byte(said("")), &report); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%d idle connections within %v: %d MB resident instead of %d, %d bytes each", idleConnections, connecting.Round(10*time.Millisecond), withIdle>>20, idle>>20, (withIdle-idle)/idleConnections)
-	t.Logf("%d active ones: peak %d MB, %d answers, %d errors %s", activeConnections, peak>>20, report.Answers, report.Errors, report.First)
+	t.Logf("%d idle connections within %v: %d MB resident instead of %d, %d bytes each", idleConnections,
+		connecting.Round(10*time.Millisecond), withIdle>>20, idle>>20, (withIdle-idle)/idleConnections)
+	t.Logf("%d active ones: peak %d MB, %d answers, %d errors %s", activeConnections, peak>>20, report.Answers,
+		report.Errors, report.First)
 	t.Logf("bystander alone %v; beside the idle %v; beside the active %v", calm, beside, busy)
 	if each := (withIdle - idle) / idleConnections; each > perConnection {
 		t.Errorf("an idle connection costs %d bytes, want at most %d", each, perConnection)

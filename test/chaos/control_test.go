@@ -25,7 +25,8 @@ func (c *cluster) wipe(i int) {
 	c.awaitReady(n)
 }
 
-// runbook returns the commands of the first code block below a heading of docs/how-to/deploy.md, with words put in the place of others.
+// runbook returns the commands of the first code block below a heading of docs/how-to/deploy.md, with words put in the
+// place of others.
 func runbook(t *testing.T, heading string, words map[string]string) (commands [][]string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "how-to", "deploy.md"))

@@ -23,13 +23,19 @@ import (
 // copierArg, as the first argument, makes the test binary a copier on franz-go: a process, so that it can be killed.
 const copierArg = "copier"
 
-// beCopier is copiers/Copier.java on franz-go, with the same arguments, in a classic cooperative group. It returns with the first error.
+// beCopier is copiers/Copier.java on franz-go, with the same arguments, in a classic cooperative group. It returns with
+// the first error.
 func beCopier(args []string) error {
 	opts := []kgo.Opt{
-		kgo.SeedBrokers(strings.Split(args[0], ",")...), kgo.ConsumeTopics(args[1]), kgo.DefaultProduceTopic(args[2]), kgo.ConsumerGroup(args[2]),
-		kgo.TransactionalID(args[3]), kgo.TransactionTimeout(10 * time.Second), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(500 * time.Millisecond), kgo.MetadataMinAge(250 * time.Millisecond),
-		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, func() string { return time.Now().Format(time.StampMilli) })),
+		kgo.SeedBrokers(strings.Split(args[0], ",")...), kgo.ConsumeTopics(args[1]), kgo.DefaultProduceTopic(args[2]),
+		kgo.ConsumerGroup(args[2]),
+		kgo.TransactionalID(args[3]), kgo.TransactionTimeout(10 * time.Second),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.SessionTimeout(6 * time.Second), kgo.HeartbeatInterval(500 * time.Millisecond),
+		kgo.MetadataMinAge(250 * time.Millisecond),
+		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, func() string {
+			return time.Now().Format(time.StampMilli)
+		})),
 	}
 	s, err := kgo.NewGroupTransactSession(opts...)
 	if err != nil {
@@ -64,12 +70,13 @@ type application struct {
 	starts, killed int
 }
 
-// applications returns a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka speak one
-// group protocol each, so that their group is converted whenever one of them is lost.
+// applications returns a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka
+// speak one group protocol each, so that their group is converted whenever one of them is lost.
 func applications(t *testing.T, dir, bootstrap string) []*application {
 	interop := filepath.Join("..", "interop")
 	streams := filepath.Join(interop, "apps", "streams")
-	classes, err := reference.Programs(t.Context(), filepath.Join(streams, "pom.xml"), filepath.Join(dir, "classes"), filepath.Join(streams, "StreamsApp.java"), "copiers/Copier.java")
+	classes, err := reference.Programs(t.Context(), filepath.Join(streams, "pom.xml"), filepath.Join(dir, "classes"),
+		filepath.Join(streams, "StreamsApp.java"), "copiers/Copier.java")
 	if err != nil {
 		t.Fatalf("%v; test/interop/install.sh brings what is needed", err)
 	}
@@ -81,16 +88,27 @@ func applications(t *testing.T, dir, bootstrap string) []*application {
 	if err != nil {
 		t.Fatalf("venv.sh: %v; test/interop/install.sh brings what is needed", err)
 	}
-	java := []string{script, "java", "-Djava.io.tmpdir=" + dir, "-cp", classes} // a JVM that is killed leaves its native libraries there
-	all := []*application{{name: "streams", command: append(java, "StreamsApp", bootstrap, "count", linesTopic, countsTopic, filepath.Join(dir, "state"), "exactly_once_v2")}}
+	// a JVM that is killed leaves its native libraries there
+	java := []string{script, "java", "-Djava.io.tmpdir=" + dir, "-cp", classes}
+	all := []*application{
+		{
+			name: "streams",
+			command: append(java, "StreamsApp", bootstrap, "count", linesTopic, countsTopic,
+				filepath.Join(dir, "state"), "exactly_once_v2"),
+		},
+	}
 	copiers := func(client string, command []string, protocols ...string) {
 		for i, protocol := range protocols {
 			name := fmt.Sprint(client, "-", i)
-			all = append(all, &application{name: name, command: slices.Concat(command, []string{bootstrap, linesTopic, client, name, protocol})})
+			all = append(all, &application{
+				name: name, command: slices.Concat(command, []string{bootstrap, linesTopic, client, name, protocol}),
+			})
 		}
 	}
 	copiers("java", append(java, "Copier"), "consumer", "consumer")
-	copiers("librdkafka", []string{strings.TrimSpace(string(python)) + "/bin/python", "-B", "copiers/copier.py"}, "classic", "consumer")
+	copiers("librdkafka", []string{
+		strings.TrimSpace(string(python)) + "/bin/python", "-B", "copiers/copier.py",
+	}, "classic", "consumer")
 	copiers("franz-go", []string{os.Args[0], copierArg}, "classic", "classic")
 	return all
 }

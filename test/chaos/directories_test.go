@@ -98,7 +98,8 @@ func TestS064_other_directories_survive_a_lost_volume(t *testing.T) {
 			t.Errorf("a write to a new topic: %v", err)
 		}
 	}
-	if out, err := exec.Command(stele, "cluster", "log-dirs", "-b", n.addr()).CombinedOutput(); err != nil || strings.Count(string(out), "offline") != 1 {
+	if out, err := exec.Command(stele, "cluster", "log-dirs", "-b", n.addr()).CombinedOutput(); err != nil ||
+		strings.Count(string(out), "offline") != 1 {
 		t.Errorf("log-dirs: %v\n%s", err, out)
 	}
 	n.stop()

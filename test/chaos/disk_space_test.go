@@ -131,8 +131,10 @@ func diskSpaceOf(t *testing.T, n *node, dir string) (level string, growing []str
 func TestE072_disk_space_policy(t *testing.T) {
 	disk := smallDisk(t, 64)
 	const reserve = 4 << 20
-	n := newNode(t, "offsets.topic.num.partitions=2", "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000",
-		"log.dir.soft.limit.bytes=0", fmt.Sprintf("log.dir.reserve.bytes=%d", reserve), "log.retention.check.interval.ms=600000")
+	n := newNode(t, "offsets.topic.num.partitions=2", "log.initial.task.delay.ms=1",
+		"log.segment.delete.delay.ms=600000",
+		"log.dir.soft.limit.bytes=0", fmt.Sprintf("log.dir.reserve.bytes=%d", reserve),
+		"log.retention.check.interval.ms=600000")
 	full, roomy := filepath.Join(disk, "data"), filepath.Join(folder(t), "roomy")
 	n.data = full
 	n.settings = append(n.settings, "log.dirs="+full+","+roomy, "metadata.log.dir="+full)
@@ -190,7 +192,9 @@ func TestE072_disk_space_policy(t *testing.T) {
 	}()
 	other := &filler{t: t, n: n, history: newHistory()}
 	var external string
-	for round, kind := range []string{"a topic is deleted", "records are deleted", "another process's file is removed"} {
+	for round, kind := range []string{
+		"a topic is deleted", "records are deleted", "another process's file is removed",
+	} {
 		var err error
 		switch round {
 		case 0:
@@ -214,7 +218,8 @@ func TestE072_disk_space_policy(t *testing.T) {
 		if err := f.write("logs", elsewhere, 16<<10); err != nil {
 			t.Fatalf("round %d: a write to the other directory: %v\n%s", round, err, n.log())
 		}
-		if err := admin.CommitAllOffsets(ctx, fmt.Sprintf("group-on-full-%d", round), commitOf("logs", logs, int64(round))); err != nil {
+		if err := admin.CommitAllOffsets(ctx, fmt.Sprintf("group-on-full-%d", round),
+			commitOf("logs", logs, int64(round))); err != nil {
 			t.Fatalf("round %d: a commit on a full disk: %v\n%s", round, err, n.log())
 		}
 		level, growing := diskSpaceOf(t, n, full)
@@ -261,7 +266,8 @@ func TestE072_disk_space_policy(t *testing.T) {
 	<-done
 	checker.check("after three rounds", true)
 	reads.end(t, n)
-	t.Logf("%d reads; %d of %d writes in the background were rejected; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(history.records))
+	t.Logf("%d reads; %d of %d writes in the background were rejected; %d acknowledged in all", reads.reads.Load(),
+		refused.Load(), tried.Load(), len(history.records))
 
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 		if _, err := os.Stat(filepath.Join(full, ".stele-reserve")); err == nil {
@@ -298,7 +304,8 @@ func TestE072_disk_space_policy(t *testing.T) {
 // ends once space is freed.
 func TestSoftLimitSlowsProducers(t *testing.T) {
 	disk := smallDisk(t, 64)
-	n := newNode(t, "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000", "log.retention.check.interval.ms=600000",
+	n := newNode(t, "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000",
+		"log.retention.check.interval.ms=600000",
 		fmt.Sprintf("log.dir.soft.limit.bytes=%d", 24<<20), fmt.Sprintf("log.dir.reserve.bytes=%d", 2<<20))
 	n.data = filepath.Join(disk, "data")
 	n.start()
@@ -332,7 +339,8 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 	}
 	admin := kadm.NewClient(n.client())
 	little := "1000000"
-	if _, err := admin.AlterTopicConfigs(context.Background(), []kadm.AlterConfig{{Name: "retention.bytes", Value: &little}}, "logs"); err != nil {
+	if _, err := admin.AlterTopicConfigs(context.Background(),
+		[]kadm.AlterConfig{{Name: "retention.bytes", Value: &little}}, "logs"); err != nil {
 		t.Fatal(err)
 	}
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(200 * time.Millisecond) {

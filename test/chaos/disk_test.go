@@ -84,7 +84,8 @@ func (f *filler) write(topic string, partition int32, size int) error {
 	f.next++
 	offset, err := f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
 	// As in Kafka, a topic becomes usable shortly after the CreateTopics response.
-	for deadline := time.Now().Add(2 * time.Second); errors.Is(err, kerr.UnknownTopicOrPartition) && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(2 * time.Second); errors.Is(err, kerr.UnknownTopicOrPartition) &&
+		time.Now().Before(deadline); {
 		time.Sleep(5 * time.Millisecond)
 		offset, err = f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
 	}
@@ -123,7 +124,8 @@ func (f *filler) untilWritable(when, topic string) {
 // reserve is disabled so that writes hit ENOSPC.
 func TestFullDisk(t *testing.T) {
 	disk := smallDisk(t, 64)
-	n := newNode(t, "replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1", "offsets.topic.num.partitions=2",
+	n := newNode(t, "replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400",
+		"log.initial.task.delay.ms=1", "offsets.topic.num.partitions=2",
 		"log.segment.delete.delay.ms=100", "log.dir.soft.limit.bytes=0", "log.dir.reserve.bytes=0")
 	n.data = filepath.Join(disk, "data")
 	n.start()
@@ -192,7 +194,8 @@ func TestFullDisk(t *testing.T) {
 func TestFullDiskUnderClients(t *testing.T) {
 	disk := smallDisk(t, 160)
 	n := newNode(t, "offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
-		"replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1")
+		"replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400",
+		"log.initial.task.delay.ms=1")
 	n.data = filepath.Join(disk, "data")
 	n.start()
 	n.mustAck("probe", "probe-start")
@@ -221,7 +224,8 @@ func TestFullDiskUnderClients(t *testing.T) {
 		}
 	}
 	before := load.writes.Load()
-	for deadline := time.Now().Add(10 * time.Second); load.writes.Load() < before+500; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(10 * time.Second); load.writes.Load() < before+
+		500; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("producers did not come back: %d writes\n%s", load.writes.Load()-before, n.log())
 		}

@@ -27,13 +27,16 @@ const (
 // outputTopics are the word count's output and one topic per copier client.
 var outputTopics = []string{countsTopic, "java", "librdkafka", "franz-go"}
 
-// TestExactlyOnce: Kafka Streams counts the words of a topic, and the Java client, librdkafka and franz-go copy it, all in
-// transactions, while the three nodes are killed with -9, stopped and cut off, and the applications are killed with -9. What
-// a read_committed consumer gets is each line once in each copy, and the true count of each word; no transaction stays open.
+// TestExactlyOnce: Kafka Streams counts the words of a topic, and the Java client, librdkafka and franz-go copy it, all
+// in transactions, while the three nodes are killed with -9, stopped and cut off, and the applications are killed with
+// -9. What a read_committed consumer gets is each line once in each copy, and the true count of each word; no
+// transaction stays open.
 func TestExactlyOnce(t *testing.T) {
 	random := source(t)
-	c := newCluster(t, "group.consumer.min.session.timeout.ms=6000", "group.consumer.session.timeout.ms=6000", "group.consumer.min.heartbeat.interval.ms=500",
-		"group.consumer.heartbeat.interval.ms=500", "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000", "leader.imbalance.check.interval.seconds=5")
+	c := newCluster(t, "group.consumer.min.session.timeout.ms=6000", "group.consumer.session.timeout.ms=6000",
+		"group.consumer.min.heartbeat.interval.ms=500",
+		"group.consumer.heartbeat.interval.ms=500", "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",
+		"leader.imbalance.check.interval.seconds=5")
 	apps := applications(t, c.front.dir, strings.Join(c.front.seeds, ","))
 	c.start()
 	topics := append([]string{linesTopic}, outputTopics...)
@@ -55,14 +58,16 @@ func TestExactlyOnce(t *testing.T) {
 			in.write(10)
 		}
 	}, func(ctx context.Context) {
-		for order, n := turns.Perm(len(apps)), 0; pause(ctx, time.Duration(2000+turns.IntN(8000))*time.Millisecond); n++ {
+		for order, n := turns.Perm(len(apps)), 0; pause(ctx,
+			time.Duration(2000+turns.IntN(8000))*time.Millisecond); n++ {
 			// Streams restores its state after each kill, so it is killed less often to let it make progress.
 			if a, turn := apps[order[n%len(apps)]], n/len(apps); a.name != "streams" || turn%3 == 1 {
 				a.kill()
 			}
 		}
 	})
-	c.runFaults(random, faultDuration(t, 50*time.Second), nodeFaults, append(topics, "__consumer_offsets", "__transaction_state"), func(string) { out.letResume() })
+	c.runFaults(random, faultDuration(t, 50*time.Second), nodeFaults,
+		append(topics, "__consumer_offsets", "__transaction_state"), func(string) { out.letResume() })
 	stopLoad()
 	t.Logf("markers read under fire: commits %v, aborts %v", out.commits, out.aborts)
 	out.await("after the last fault", func() error { return out.equals(in.lines) })
@@ -74,7 +79,8 @@ func TestExactlyOnce(t *testing.T) {
 	for _, a := range apps {
 		t.Logf("%s: started %d times, killed %d times", a.name, a.starts, a.killed)
 	}
-	t.Logf("%d lines, each once in three copies; %d words counted right; markers: commits %v, aborts %v", len(in.lines), len(out.seen[countsTopic]), out.commits, out.aborts)
+	t.Logf("%d lines, each once in three copies; %d words counted right; markers: commits %v, aborts %v", len(in.lines),
+		len(out.seen[countsTopic]), out.commits, out.aborts)
 	c.finish()
 }
 
@@ -122,8 +128,12 @@ type output struct {
 }
 
 func newOutput(c *cluster) *output {
-	o := &output{cluster: c, seen: map[string]map[string]int{}, positions: map[topicPartition]int64{}, commits: map[string]int{}, aborts: map[string]int{}}
-	o.client = c.front.client(kgo.ConsumeTopics(outputTopics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(), kgo.FetchMaxWait(500*time.Millisecond))
+	o := &output{
+		cluster: c, seen: map[string]map[string]int{}, positions: map[topicPartition]int64{}, commits: map[string]int{},
+		aborts: map[string]int{},
+	}
+	o.client = c.front.client(kgo.ConsumeTopics(outputTopics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.KeepControlRecords(), kgo.FetchMaxWait(500*time.Millisecond))
 	for _, topic := range outputTopics {
 		o.seen[topic] = map[string]int{}
 	}
@@ -165,7 +175,8 @@ func (o *output) take(r *kgo.Record) {
 		n, _ = strconv.Atoi(string(r.Value)) // 0 on error, which fails the check
 	}
 	if n <= o.seen[r.Topic][string(r.Key)] {
-		o.t.Fatalf("%s-%d at offset %d: %q (%q) again, of producer %d in epoch %d", r.Topic, r.Partition, r.Offset, r.Key, r.Value, r.ProducerID, r.ProducerEpoch)
+		o.t.Fatalf("%s-%d at offset %d: %q (%q) again, of producer %d in epoch %d", r.Topic, r.Partition, r.Offset,
+			r.Key, r.Value, r.ProducerID, r.ProducerEpoch)
 	}
 	o.seen[r.Topic][string(r.Key)] = n
 }
@@ -216,7 +227,8 @@ func (o *output) atEnd() error {
 	ends, err := kadm.NewClient(o.client).ListEndOffsets(o.t.Context(), outputTopics...)
 	ends.Each(func(end kadm.ListedOffset) {
 		if at := o.positions[topicPartition{end.Topic, end.Partition}]; at != end.Offset {
-			err = errors.Join(err, end.Err, fmt.Errorf("%s-%d is read up to %d of %d", end.Topic, end.Partition, at, end.Offset))
+			err = errors.Join(err, end.Err,
+				fmt.Errorf("%s-%d is read up to %d of %d", end.Topic, end.Partition, at, end.Offset))
 		}
 	})
 	return err

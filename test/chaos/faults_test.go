@@ -30,7 +30,9 @@ var nodeFaults = []fault{
 	{"stop the active controller", func(c *cluster, _ []int) { c.freeze(c.active()) }},
 	{"isolate one", func(c *cluster, order []int) { c.network.isolate(order[0] + 1) }},
 	{"cut one from the other nodes", func(c *cluster, order []int) { c.cutFrom(order[0], order...) }},
-	{"cut the active controller from the other nodes", func(c *cluster, order []int) { c.cutFrom(c.active(), order...) }},
+	{"cut the active controller from the other nodes", func(c *cluster, order []int) {
+		c.cutFrom(c.active(), order...)
+	}},
 	{"cut one link", func(c *cluster, order []int) { c.cutFrom(order[0], order[1]) }},
 	{"cut one way", func(c *cluster, order []int) { c.network.sever(order[0]+1, order[1]+1) }},
 	{"block the connections of one to another", func(c *cluster, order []int) {
@@ -56,7 +58,9 @@ func (c *cluster) inject(h fault, random *rand.Rand) {
 
 // runFaults injects the faults in random order, one per round and two overlapping in every third round. After each
 // round it heals the cluster, waits until the topics are in sync, and calls check.
-func (c *cluster) runFaults(random *rand.Rand, length time.Duration, faults []fault, topics []string, check func(when string)) {
+func (c *cluster) runFaults(
+	random *rand.Rand, length time.Duration, faults []fault, topics []string, check func(when string),
+) {
 	c.t.Helper()
 	var deck []int
 	done := map[string]int{}

@@ -38,7 +38,8 @@ type attack struct {
 
 // TestFloods: client-created state is bounded, and other clients are served during a flood.
 func TestFloods(t *testing.T) {
-	n := newNode(t, "num.partitions=1", "producer.id.max.count=50000", "max.incremental.fetch.session.cache.bytes=16777216")
+	n := newNode(t, "num.partitions=1", "producer.id.max.count=50000",
+		"max.incremental.fetch.session.cache.bytes=16777216")
 	n.start()
 	n.mustAck("probe", "probe-1")
 	n.createTopic("wide", 50)
@@ -73,7 +74,8 @@ func TestFloods(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			t.Logf("%d times: peak %d MB, %d above before; bystander %v; first trouble: %v", done.Load(), peak>>20, (peak-before)>>20, served, first.Load())
+			t.Logf("%d times: peak %d MB, %d above before; bystander %v; first trouble: %v", done.Load(), peak>>20,
+				(peak-before)>>20, served, first.Load())
 			if peak-before > a.most {
 				t.Errorf("%d MB above before, want at most %d", (peak-before)>>20, a.most>>20)
 			}
@@ -162,18 +164,22 @@ func floodProducers(n *node, turn int64) error {
 		req.Version, req.Acks, req.TimeoutMillis = 9, 1, 10_000
 		topic := kmsg.ProduceRequestTopic{Topic: "wide"}
 		for i := range int32(50) {
-			b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 1<<40 + turn<<20 + round<<8 + int64(i)}})
+			b := record.NewBuilder(record.BuilderOptions{
+				Producer: &record.Producer{ID: 1<<40 + turn<<20 + round<<8 + int64(i)},
+			})
 			if err := b.Append(time.Now().UnixMilli(), nil, []byte("x"), nil); err != nil {
 				return err
 			}
-			topic.Partitions = append(topic.Partitions, kmsg.ProduceRequestTopicPartition{Partition: i, Records: b.Bytes()})
+			topic.Partitions = append(topic.Partitions,
+				kmsg.ProduceRequestTopicPartition{Partition: i, Records: b.Bytes()})
 		}
 		req.Topics = append(req.Topics, topic)
 		resp, err := c.Request(req)
 		if err != nil {
 			return err
 		}
-		if code := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode; code != 0 && code != kerr.ThrottlingQuotaExceeded.Code {
+		if code := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode; code != 0 &&
+			code != kerr.ThrottlingQuotaExceeded.Code {
 			return fmt.Errorf("error code %d", code)
 		}
 	}
@@ -185,7 +191,9 @@ func floodTopics(n *node, turn int64) error {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Version, req.AllowAutoTopicCreation = 7, true
 	for i := range 10 {
-		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: kmsg.StringPtr(fmt.Sprintf("made-%d-%d", turn, i))})
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{
+			Topic: kmsg.StringPtr(fmt.Sprintf("made-%d-%d", turn, i)),
+		})
 	}
 	_, err := n.request(req)
 	return err

@@ -13,8 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TestManyPartitionsFewHandles: a node that may have 1,024 file handles serves 3,000 partitions, all of which are written to
-// and read: files are opened as they are used, nothing runs out of handles, and after a restart it is all there.
+// TestManyPartitionsFewHandles: a node that may have 1,024 file handles serves 3,000 partitions, all of which are
+// written to and read: files are opened as they are used, nothing runs out of handles, and after a restart it is all
+// there.
 func TestManyPartitionsFewHandles(t *testing.T) {
 	const topics, partitions = 2, 1500
 	n := newNode(t, "log.initial.task.delay.ms=1")
@@ -26,12 +27,15 @@ func TestManyPartitionsFewHandles(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	write := func(round int) {
-		c := n.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1), kgo.MaxBufferedRecords(20000))
+		c := n.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1),
+			kgo.MaxBufferedRecords(20000))
 		defer c.Close()
 		for p := range int32(partitions) {
 			for _, topic := range names {
 				key := fmt.Sprintf("few-%d-%s-%d", round, topic, p)
-				c.Produce(ctx, &kgo.Record{Topic: topic, Partition: p, Key: []byte(key), Value: valueOf(key, 300)}, func(r *kgo.Record, err error) {
+				c.Produce(ctx, &kgo.Record{
+					Topic: topic, Partition: p, Key: []byte(key), Value: valueOf(key, 300),
+				}, func(r *kgo.Record, err error) {
 					if err != nil {
 						t.Errorf("%s-%d: %v", r.Topic, r.Partition, err)
 					}
@@ -55,7 +59,8 @@ func TestManyPartitionsFewHandles(t *testing.T) {
 			fetches.EachRecord(func(r *kgo.Record) {
 				total++
 				if seen[topicPartition{r.Topic, r.Partition}]++; !valueFits(string(r.Key), r.Value) {
-					t.Errorf("%s-%d offset %d: key %q with a value of another record", r.Topic, r.Partition, r.Offset, r.Key)
+					t.Errorf("%s-%d offset %d: key %q with a value of another record", r.Topic, r.Partition, r.Offset,
+						r.Key)
 				}
 			})
 		}

@@ -113,7 +113,9 @@ func (l *history) keep(path string) {
 			commits[group][fmt.Sprintf("%s-%d", tp.Topic, tp.Partition)] = c
 		}
 	}
-	text, err := json.MarshalIndent(map[string]any{"acknowledged": l.records, "commits": commits, "faults": l.faults, "kills": l.kills}, "", " ")
+	text, err := json.MarshalIndent(map[string]any{
+		"acknowledged": l.records, "commits": commits, "faults": l.faults, "kills": l.kills,
+	}, "", " ")
 	if err == nil {
 		err = os.WriteFile(path, text, 0o644)
 	}

@@ -84,7 +84,8 @@ func (c *cluster) roundTrip(topic string, replicas int) {
 	if out, status := c.once("hello\n", "produce "+topic); status != 0 {
 		c.t.Fatalf("produce: %s\n%s", out, c.logs())
 	}
-	if out := c.command([]string{"consume", topic, "--group", topic, "--stop-at-end"}); !strings.Contains(out, "hello") {
+	if out := c.command([]string{"consume", topic, "--group", topic, "--stop-at-end"}); !strings.Contains(out,
+		"hello") {
 		c.t.Fatalf("consume: %s", out)
 	}
 }
@@ -97,16 +98,20 @@ func TestHostsListenerConfigurations(t *testing.T) {
 		"dynamic quorum":        nil,
 		"empty advertised host": {"advertised.listeners=PLAINTEXT://:9092"},
 		"unspecified address": {
-			"listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://0.0.0.0:9093", "advertised.listeners=PLAINTEXT://HOST:9092",
+			"listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://0.0.0.0:9093",
+			"advertised.listeners=PLAINTEXT://HOST:9092",
 		},
-		"controller advertised as localhost": {"advertised.listeners=PLAINTEXT://HOST:9092,CONTROLLER://localhost:9093"},
+		"controller advertised as localhost": {
+			"advertised.listeners=PLAINTEXT://HOST:9092,CONTROLLER://localhost:9093",
+		},
 		"external listener first": {
 			"listeners=outside://:19092,PLAINTEXT://:9092,controller://:9093", "controller.listener.names=controller",
 			"advertised.listeners=outside://localhost:29092,PLAINTEXT://HOST:9092",
 			"listener.security.protocol.map=outside:PLAINTEXT,PLAINTEXT:PLAINTEXT,controller:PLAINTEXT",
 		},
 		"inter-broker listener": {
-			"listeners=CLIENTS://:9092,INTERNAL://HOST:19092,CONTROLLER://HOST:9093", "inter.broker.listener.name=INTERNAL",
+			"listeners=CLIENTS://:9092,INTERNAL://HOST:19092,CONTROLLER://HOST:9093",
+			"inter.broker.listener.name=INTERNAL",
 			"listener.security.protocol.map=CLIENTS:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT",
 		},
 		"IPv6": {
@@ -152,7 +157,8 @@ func TestHostsRollingWipe(t *testing.T) {
 			case "controllers only":
 				c.set(c.nodes, "process.roles=controller", "listeners=CONTROLLER://:9093")
 				c.front.seeds = []string{c.add("process.roles=broker", "listeners=PLAINTEXT://:9092").addr()}
-				c.set(c.nodes[3:], "controller.quorum.voters=", "controller.quorum.bootstrap.servers=HOST1:9093,HOST2:9093")
+				c.set(c.nodes[3:], "controller.quorum.voters=",
+					"controller.quorum.bootstrap.servers=HOST1:9093,HOST2:9093")
 			}
 			for _, n := range c.nodes {
 				n.start()
@@ -211,7 +217,8 @@ func TestHostsDuplicateNodeID(t *testing.T) {
 	voter.kill()
 	second.settings = own
 	second.start()
-	for _, command := range runbook(t, "### Replacing a voter", map[string]string{"10.0.0.4:9093": second.host + ":9093"}) {
+	for _, command := range runbook(t, "### Replacing a voter",
+		map[string]string{"10.0.0.4:9093": second.host + ":9093"}) {
 		c.command(command)
 	}
 	c.awaitReady(second)
@@ -286,14 +293,16 @@ func TestHostsUnreachableListenerDoesNotFence(t *testing.T) {
 	t.Parallel()
 	c := newHosts(t, 1, "broker.session.timeout.ms=60000")
 	c.start()
-	n := c.add("process.roles=broker", "listeners=PLAINTEXT://:29092", "advertised.listeners=PLAINTEXT://localhost:29092",
+	n := c.add("process.roles=broker", "listeners=PLAINTEXT://:29092",
+		"advertised.listeners=PLAINTEXT://localhost:29092",
 		"broker.heartbeat.interval.ms=8000")
 	n.start()
 	c.awaitReady(n)
 	dead := c.active()
 	c.crash(dead)
 	c.front.seeds = slices.Delete(c.front.seeds, dead, dead+1)
-	for deadline := time.Now().Add(30 * time.Second); !strings.Contains(c.logs(), fmt.Sprint(`"broker fenced" broker=`, dead+1)); {
+	for deadline := time.Now().Add(30 * time.Second); !strings.Contains(c.logs(),
+		fmt.Sprint(`"broker fenced" broker=`, dead+1)); {
 		if <-time.After(50 * time.Millisecond); time.Now().After(deadline) {
 			t.Fatalf("the dead broker was not fenced before its session expired\n%s", c.logs())
 		}
@@ -310,7 +319,9 @@ func TestHostsTwoRolesOnOneHost(t *testing.T) {
 	c := newHosts(t, 0)
 	controller, broker := c.nodes[0], c.nodes[1]
 	const servers = "controller.quorum.bootstrap.servers=localhost:9093"
-	controller.settings = []string{servers, "process.roles=controller", "listeners=CONTROLLER://:9093", "cluster.id=one"}
+	controller.settings = []string{
+		servers, "process.roles=controller", "listeners=CONTROLLER://:9093", "cluster.id=one",
+	}
 	broker.settings = []string{servers, "process.roles=broker", "node.id=2", "listeners=PLAINTEXT://:9092",
 		"offsets.topic.replication.factor=1", "group.initial.rebalance.delay.ms=0"}
 	controller.wrap, c.front.seeds = broker.wrap, []string{broker.addr()}

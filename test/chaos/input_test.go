@@ -86,7 +86,8 @@ func TestMemoryUnderBadInput(t *testing.T) {
 			if peakErr != nil {
 				t.Fatal(peakErr)
 			}
-			t.Logf("peak %d MB above idle; a bystander wrote and read %d times, the slowest took %v", (peak-idle)>>20, served, worst.Round(time.Millisecond))
+			t.Logf("peak %d MB above idle; a bystander wrote and read %d times, the slowest took %v", (peak-idle)>>20,
+				served, worst.Round(time.Millisecond))
 			if peak-idle > aboveIdle {
 				t.Errorf("%d MB above idle, want at most %d", (peak-idle)>>20, aboveIdle>>20)
 			}
@@ -211,7 +212,8 @@ type pace struct {
 }
 
 func (p pace) String() string {
-	return fmt.Sprintf("%d times, p50 %v, p99 %v, worst %v", p.served, p.p50.Round(10*time.Microsecond), p.p99.Round(10*time.Microsecond), p.worst.Round(10*time.Microsecond))
+	return fmt.Sprintf("%d times, p50 %v, p99 %v, worst %v", p.served, p.p50.Round(10*time.Microsecond),
+		p.p99.Round(10*time.Microsecond), p.worst.Round(10*time.Microsecond))
 }
 
 // mustStop stops the bystander and fails the test if it was not served.
@@ -230,7 +232,8 @@ func startBystander(n *node) *bystander {
 	by := &bystander{cancel: cancel, done: make(chan struct{})}
 	producer := n.client(kgo.DefaultProduceTopic("probe"))
 	end, err := lastOffset(n)
-	consumer := n.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"probe": {0: kgo.NewOffset().At(end)}}), kgo.FetchMaxWait(time.Second))
+	consumer := n.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"probe": {0: kgo.NewOffset().At(end)}}),
+		kgo.FetchMaxWait(time.Second))
 	go func() {
 		defer close(by.done)
 		defer producer.Close()

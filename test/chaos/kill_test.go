@@ -25,7 +25,8 @@ type kill struct {
 // points are the failpoints that the workload reaches.
 var points = []string{
 	"log-roll", "log-append-written", "checkpoint-tmp-written", "checkpoint-renamed", "rename-before", "rename-after",
-	"producer-snapshot-part", "producer-snapshot-renamed", "metadata-snapshot-part", "metadata-snapshot-renamed", "epoch-assigned",
+	"producer-snapshot-part", "producer-snapshot-renamed", "metadata-snapshot-part", "metadata-snapshot-renamed",
+	"epoch-assigned",
 	"swap-rename", "swap-decided",
 }
 
@@ -55,7 +56,8 @@ func TestKillLoop(t *testing.T) {
 }
 
 // flushedPoints are the failpoints in the middle of a log state change.
-var flushedPoints = append([]string{"log-roll", "checkpoint-tmp-written", "checkpoint-renamed", "rename-before", "rename-after", "log-append-written",
+var flushedPoints = append([]string{"log-roll", "checkpoint-tmp-written", "checkpoint-renamed", "rename-before",
+	"rename-after", "log-append-written",
 	"producer-snapshot-part", "producer-snapshot-renamed", "epoch-assigned"}, swapPoints...)
 
 // TestE073_kills_with_flush: no acknowledged record is lost in a kill loop with flush.messages=1 and rapid segment
@@ -83,7 +85,8 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 	random, history := source(t), newHistory()
 	n := newNode(t, append([]string{
 		"offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
-		"replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1",
+		"replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400",
+		"log.initial.task.delay.ms=1",
 		"metadata.log.max.record.bytes.between.snapshots=2000", "log.cleaner.backoff.ms=50",
 	}, settings...)...)
 	t.Cleanup(func() {
@@ -196,17 +199,21 @@ func report(t *testing.T, l *history, o *load, atPoint int, medianRestart time.D
 	for range l.commits {
 		groups++
 	}
-	t.Logf("%d kills: %d at failpoints; %d at random; not reached: %s", len(l.kills), len(fired), atRandom+len(missed), strings.Join(missed, ", "))
+	t.Logf("%d kills: %d at failpoints; %d at random; not reached: %s", len(l.kills), len(fired), atRandom+len(missed),
+		strings.Join(missed, ", "))
 	for _, point := range slices.Sorted(maps.Keys(histogram)) {
 		t.Logf("%6d  %s", histogram[point], point)
 	}
 	t.Logf("%d records acknowledged, %d read by %d groups", o.writes.Load(), o.reads.Load(), groups)
-	t.Logf("restart to first acknowledged write: median %v, worst %v", times[len(times)/2].Round(time.Millisecond), times[len(times)-1].Round(time.Millisecond))
+	t.Logf("restart to first acknowledged write: median %v, worst %v", times[len(times)/2].Round(time.Millisecond),
+		times[len(times)-1].Round(time.Millisecond))
 	if len(fired) < atPoint {
 		t.Errorf("%d kills were at a failpoint, want %d", len(fired), atPoint)
 	}
-	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= medianRestart || worst >= slowRestart) && !machineBusy() {
-		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v and %v", median, worst, medianRestart, slowRestart)
+	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= medianRestart || worst >= slowRestart) &&
+		!machineBusy() {
+		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v and %v", median, worst,
+			medianRestart, slowRestart)
 	}
 	if len(l.commits) != 4 {
 		t.Errorf("%d groups committed, want 4", len(l.commits))

@@ -35,7 +35,8 @@ type load struct {
 	audit   *audit        // tracks consumed records; nil for a single node
 }
 
-// startLoad starts the clients of one node: 8 producers, of which 4 are idempotent, 4 groups, and topics that come and go.
+// startLoad starts the clients of one node: 8 producers, of which 4 are idempotent, 4 groups, and topics that come and
+// go.
 func startLoad(n *node, l *history, topics []string) *load {
 	o := newLoad(l, 20*time.Millisecond)
 	o.startProducers(n, 4, topics)
@@ -56,11 +57,15 @@ func newLoad(l *history, pace time.Duration) *load {
 
 // startProducers starts 8 producers, the given number idempotent, and a client that creates and deletes topics.
 func (o *load) startProducers(n *node, idempotent int, topics []string) {
-	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
+	codecs := []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	}
 	for i := range 8 {
 		options := []kgo.Opt{
 			kgo.RequiredAcks(kgo.AllISRAcks()), kgo.ProducerBatchCompression(codecs[i%len(codecs)]),
-			kgo.MaxBufferedRecords(bufferedRecords), kgo.ProducerLinger(time.Duration(i%3) * 2 * time.Millisecond), kgo.UnknownTopicRetries(-1),
+			kgo.MaxBufferedRecords(bufferedRecords), kgo.ProducerLinger(time.Duration(i%3) * 2 * time.Millisecond),
+			kgo.UnknownTopicRetries(-1),
 		}
 		prefix := idempotentPrefix
 		if i < idempotent {
@@ -81,8 +86,10 @@ func (o *load) startProducers(n *node, idempotent int, topics []string) {
 
 // groupMember returns a read_committed group consumer that resets to the earliest offset.
 func groupMember(n *node, group string, topics []string) *kgo.Client {
-	return n.client(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
-		kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(500*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll(),
+	return n.client(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit(),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+		kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(500*time.Millisecond),
+		kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll(),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 }
 
@@ -168,7 +175,8 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			for _, r := range p.Records {
 				o.reads.Add(1)
 				if !valueFits(string(r.Key), r.Value) {
-					o.history.fault("%s: %s-%d offset %d: key %q with a value of another record", group, p.Topic, p.Partition, r.Offset, r.Key)
+					o.history.fault("%s: %s-%d offset %d: key %q with a value of another record", group, p.Topic,
+						p.Partition, r.Offset, r.Key)
 				}
 				if positions[p.Topic] == nil {
 					positions[p.Topic] = map[int32]kgo.EpochOffset{}
@@ -177,7 +185,9 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			}
 			if o.audit != nil && len(p.Records) > 0 {
 				o.audit.saw(group, p.Records)
-				o.history.committing(groupOffset{group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset})
+				o.history.committing(groupOffset{
+					group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset,
+				})
 			}
 		})
 		if len(positions) == 0 {
@@ -185,19 +195,21 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			continue
 		}
 		limit, cancel := context.WithTimeout(ctx, 2*time.Second)
-		c.CommitOffsetsSync(limit, positions, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, err error) {
-			if err != nil {
-				return
-			}
-			for _, t := range resp.Topics {
-				for _, p := range t.Partitions {
-					if p.ErrorCode == 0 {
-						at := positions[t.Topic][p.Partition]
-						o.history.committed(group, topicPartition{t.Topic, p.Partition}, commit{at.Offset, at.Epoch})
+		c.CommitOffsetsSync(limit, positions,
+			func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse, err error) {
+				if err != nil {
+					return
+				}
+				for _, t := range resp.Topics {
+					for _, p := range t.Partitions {
+						if p.ErrorCode == 0 {
+							at := positions[t.Topic][p.Partition]
+							o.history.committed(group, topicPartition{t.Topic, p.Partition},
+								commit{at.Offset, at.Epoch})
+						}
 					}
 				}
-			}
-		})
+			})
 		cancel()
 		c.AllowRebalance()
 		<-tick.C
@@ -235,7 +247,8 @@ func createTopics(t *testing.T, n *node, partitions int32, replicas int16, topic
 	admin := kadm.NewClient(n.client())
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	resp, err := admin.CreateTopics(ctx, partitions, replicas, map[string]*string{"internal.segment.bytes": &small}, topics...)
+	resp, err := admin.CreateTopics(ctx, partitions, replicas, map[string]*string{"internal.segment.bytes": &small},
+		topics...)
 	if err == nil {
 		err = resp.Error()
 	}

@@ -41,7 +41,8 @@ func newNode(t *testing.T, settings ...string) *node {
 	n := &node{t: t, dir: dir, host: "127.0.0.1", data: filepath.Join(dir, "data")}
 	n.port = harness.FreePort(t)
 	n.settings = append([]string{
-		fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, harness.FreePort(t)), "http.listen=",
+		fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, harness.FreePort(t)),
+		"http.listen=",
 	}, settings...)
 	t.Cleanup(n.kill)
 	return n
@@ -129,7 +130,8 @@ func (n *node) stop() {
 	if errors.Is(n.Stop(30*time.Second), harness.ErrStopTimeout) {
 		n.t.Fatalf("the process did not stop within 30 s\n%s", n.log())
 	}
-	if how, ok := n.Cmd.ProcessState.Sys().(syscall.WaitStatus); ok && how.Signaled() && how.Signal() == syscall.SIGTERM && strings.TrimSpace(n.log()) == "" {
+	if how, ok := n.Cmd.ProcessState.Sys().(syscall.WaitStatus); ok && how.Signaled() &&
+		how.Signal() == syscall.SIGTERM && strings.TrimSpace(n.log()) == "" {
 		return // signaled too soon after starting
 	}
 	if code := n.Cmd.ProcessState.ExitCode(); code != 0 {

@@ -19,14 +19,16 @@ const (
 	transactionalTopic = "payments"
 )
 
-// TestReplicationUnderFire: three nodes under 8 idempotent producers and 4 groups are killed with -9, stopped and continued,
-// cut off from each other and from clients, and their disks are filled. No acknowledged record is lost, doubled or out of
-// order in any replica, no leader epoch and no committed offset falls, and every offset that a consumer skipped is a control
-// batch, an aborted or a compacted record.
+// TestReplicationUnderFire: three nodes under 8 idempotent producers and 4 groups are killed with -9, stopped and
+// continued, cut off from each other and from clients, and their disks are filled. No acknowledged record is lost,
+// doubled or out of order in any replica, no leader epoch and no committed offset falls, and every offset that a
+// consumer skipped is a control batch, an aborted or a compacted record.
 func TestReplicationUnderFire(t *testing.T) {
 	random, history := source(t), newHistory()
-	c := newCluster(t, "replica.high.watermark.checkpoint.interval.ms=1000", "log.flush.offset.checkpoint.interval.ms=1300", "log.initial.task.delay.ms=1",
-		"metadata.log.max.record.bytes.between.snapshots=20000", "log.cleaner.backoff.ms=1000", "leader.imbalance.check.interval.seconds=5")
+	c := newCluster(t, "replica.high.watermark.checkpoint.interval.ms=1000",
+		"log.flush.offset.checkpoint.interval.ms=1300", "log.initial.task.delay.ms=1",
+		"metadata.log.max.record.bytes.between.snapshots=20000", "log.cleaner.backoff.ms=1000",
+		"leader.imbalance.check.interval.seconds=5")
 	t.Cleanup(func() {
 		if t.Failed() {
 			history.keep(filepath.Join(c.front.dir, "history.json"))
@@ -55,7 +57,9 @@ func TestReplicationUnderFire(t *testing.T) {
 
 	all := append(topics, "__consumer_offsets", "__transaction_state")
 	c.settled("under load", all...)
-	c.runFaults(random, length, slices.Concat(nodeFaults, diskFaults), all, func(when string) { checker.check(when, false) })
+	c.runFaults(random, length, slices.Concat(nodeFaults, diskFaults), all, func(when string) {
+		checker.check(when, false)
+	})
 
 	writers.cancel()
 	// The other groups stay ahead of the cleaner. A new group reads the compacted log.

@@ -212,7 +212,10 @@ func write(t *testing.T, name, text string) {
 
 // TestKilledWhileFormatting: a node starts after being killed at any rename, checkpoint or write of its first start.
 func TestKilledWhileFormatting(t *testing.T) {
-	for _, point := range []string{"rename-before", "rename-after", "checkpoint-tmp-written", "checkpoint-renamed", "metadata-snapshot-part", "metadata-snapshot-renamed", "log-append-written", "log-roll", "epoch-assigned"} {
+	for _, point := range []string{
+		"rename-before", "rename-after", "checkpoint-tmp-written", "checkpoint-renamed", "metadata-snapshot-part",
+		"metadata-snapshot-renamed", "log-append-written", "log-roll", "epoch-assigned",
+	} {
 		for hit := 1; ; hit++ {
 			n := newNode(t)
 			n.start(fmt.Sprintf("STELE_FAILPOINT=%s:%d", point, hit))

@@ -20,7 +20,8 @@ func TestStarvedNodesAreNotFenced(t *testing.T) {
 	if err != nil {
 		t.Fatalf("BURNERS: %v", err)
 	}
-	c := newCluster(t, "broker.session.timeout.ms=9000", "broker.heartbeat.interval.ms=2000", "replica.lag.time.max.ms=30000")
+	c := newCluster(t, "broker.session.timeout.ms=9000", "broker.heartbeat.interval.ms=2000",
+		"replica.lag.time.max.ms=30000")
 	c.start()
 	topics := []string{"orders"}
 	createTopics(t, c.front, 3, 3, topics...)

@@ -32,7 +32,8 @@ func TestE015_only_replica_away(t *testing.T) {
 	one.Topic, one.NumPartitions, one.ReplicationFactor = "only", -1, -1
 	one.ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Partition: 0, Replicas: []int32{2}}}
 	create.Topics, create.TimeoutMillis = append(create.Topics, one), 20000
-	if made := testutil.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[1], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
+	if made := testutil.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[1], "PLAINTEXT",
+		create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
 	shown := func() kmsg.MetadataResponseTopicPartition {
@@ -48,7 +49,8 @@ func TestE015_only_replica_away(t *testing.T) {
 	epoch := shown().LeaderEpoch
 	tr.stop(2)
 	testutil.Until(t, "nobody leads", func() bool { return shown().Leader == -1 })
-	if p := shown(); p.ErrorCode != 5 || p.LeaderEpoch != epoch+1 || !slices.Equal(p.Replicas, []int32{2}) || !slices.Equal(p.OfflineReplicas, []int32{2}) {
+	if p := shown(); p.ErrorCode != 5 || p.LeaderEpoch != epoch+1 || !slices.Equal(p.Replicas, []int32{2}) ||
+		!slices.Equal(p.OfflineReplicas, []int32{2}) {
 		t.Errorf("away: %+v after epoch %d", p, epoch)
 	}
 	tr.start(2)
@@ -96,13 +98,18 @@ func TestM056_voters(t *testing.T) {
 		close := func(r kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
 			return r.LogEndOffset < p.HighWatermark-100 || r.ReplicaDirectoryID == [16]byte{}
 		}
-		return p.LeaderID == int32(leader) && p.HighWatermark > 0 && len(voters) == 3 && len(p.Observers) == 1 && p.Observers[0].ReplicaID == 11 &&
+		return p.LeaderID == int32(leader) && p.HighWatermark > 0 && len(voters) == 3 && len(p.Observers) == 1 &&
+			p.Observers[0].ReplicaID == 11 &&
 			!slices.ContainsFunc(voters, close) && !slices.ContainsFunc(p.Observers, close)
 	})
-	if nodes := describe().Nodes; len(nodes) != 3 || len(nodes[0].Listeners) != 1 || int(nodes[0].Listeners[0].Port) != tr.ports[int(nodes[0].NodeID)] {
+	if nodes := describe().Nodes; len(nodes) != 3 || len(nodes[0].Listeners) != 1 ||
+		int(nodes[0].Listeners[0].Port) != tr.ports[int(nodes[0].NodeID)] {
 		t.Errorf("%+v", nodes)
 	}
-	own := kafka.UUID(voters[slices.IndexFunc(voters, func(v kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool { return v.ReplicaID == 3 })].ReplicaDirectoryID)
+	own := kafka.UUID(voters[slices.IndexFunc(voters,
+		func(v kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
+			return v.ReplicaID == 3
+		})].ReplicaDirectoryID)
 	for _, c := range []struct {
 		what string
 		req  kmsg.Request
@@ -112,7 +119,10 @@ func TestM056_voters(t *testing.T) {
 		{"add, no id", add(func(r *kmsg.AddRaftVoterRequest) { r.VoterID = -1 }), 42},
 		{"add, no directory", add(func(r *kmsg.AddRaftVoterRequest) { r.VoterDirectoryID = [16]byte{} }), 42},
 		{"add, no place", add(func(r *kmsg.AddRaftVoterRequest) { r.Listeners = nil }), 42},
-		{"add, no place for controllers", add(func(r *kmsg.AddRaftVoterRequest) { r.Listeners[0].Name = "PLAINTEXT" }), 42},
+		{
+			"add, no place for controllers",
+			add(func(r *kmsg.AddRaftVoterRequest) { r.Listeners[0].Name = "PLAINTEXT" }), 42,
+		},
 		{"add a voter", add(func(r *kmsg.AddRaftVoterRequest) { r.VoterID = 3 }), 126},
 		{"add who is not there", add(func(*kmsg.AddRaftVoterRequest) {}), 7},
 		{"add, an old version", add(func(r *kmsg.AddRaftVoterRequest) { r.Version, r.VoterID = 0, 3 }), 126},
@@ -127,7 +137,8 @@ func TestM056_voters(t *testing.T) {
 				t.Errorf("%s, at %s: code %d, want %d", c.what, where, got, c.code)
 			}
 		}
-		if got := voterCode(testutil.Request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 && c.code != 104 {
+		if got := voterCode(testutil.Request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 &&
+			c.code != 104 {
 			t.Errorf("%s, at a controller that does not lead: code %d", c.what, got)
 		}
 	}
@@ -141,7 +152,8 @@ func TestM056_voters(t *testing.T) {
 	envelope.RequestPrincipal = []byte{0, 0, 5, 'U', 's', 'e', 'r', 2, 'a', 0, 0}
 	envelope.ClientHostAddress = []byte{127, 0, 0, 1}
 	for node, code := range map[int]int16{leader: 0, follower: 41} {
-		if got := testutil.Request[*kmsg.EnvelopeResponse](t, tr.nodes[node], "CONTROLLER", envelope); got.ErrorCode != code || (got.ResponseData == nil) != (code != 0) {
+		if got := testutil.Request[*kmsg.EnvelopeResponse](t, tr.nodes[node], "CONTROLLER",
+			envelope); got.ErrorCode != code || (got.ResponseData == nil) != (code != 0) {
 			t.Errorf("envelope to controller %d: %+v, want %d", node, got, code)
 		}
 	}
@@ -177,7 +189,8 @@ func TestM025_active_controller_goes_away(t *testing.T) {
 		}
 	}
 	stele("topic", "create", "t", "--partitions", "4", "--replication-factor", "2", "--config", "min.insync.replicas=2")
-	client, err := kgo.NewClient(kgo.SeedBrokers(addrs...), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	client, err := kgo.NewClient(kgo.SeedBrokers(addrs...), kgo.DefaultProduceTopic("t"),
+		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -205,11 +218,15 @@ func TestM025_active_controller_goes_away(t *testing.T) {
 		if state := n.Broker().State(); state != broker.StateRunning {
 			t.Errorf("broker %d is %v", n.ID(), state)
 		}
-		testutil.Until(t, fmt.Sprintf("broker %d follows controller %d", n.ID(), next), func() bool { id, _ := n.Broker().QuorumLeader(); return id == int32(next) })
+		testutil.Until(t, fmt.Sprintf("broker %d follows controller %d", n.ID(), next), func() bool {
+			id, _ := n.Broker().QuorumLeader()
+			return id == int32(next)
+		})
 	}
 	now := tr.nodes[next].Quorum().Committed()
 	for id, b := range before.Brokers().All() {
-		if after, ok := now.Broker(id); !ok || after.Fenced || after.Epoch != b.Epoch || after.RegisteredAt != b.RegisteredAt {
+		if after, ok := now.Broker(id); !ok || after.Fenced || after.Epoch != b.Epoch ||
+			after.RegisteredAt != b.RegisteredAt {
 			t.Errorf("broker %d was %+v, is %+v", id, b, after)
 		}
 	}
@@ -256,23 +273,32 @@ func TestDescribeToleratesHungBroker(t *testing.T) {
 	create := kmsg.NewPtrCreateTopicsRequest()
 	one := kmsg.NewCreateTopicsRequestTopic()
 	one.Topic, one.NumPartitions, one.ReplicationFactor = "t", -1, -1
-	one.ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Partition: 0, Replicas: []int32{11}}, {Partition: 1, Replicas: []int32{12}}}
+	one.ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{
+		{Partition: 0, Replicas: []int32{11}}, {Partition: 1, Replicas: []int32{12}},
+	}
 	create.Topics, create.TimeoutMillis = append(create.Topics, one), 20000
-	if made := testutil.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
+	if made := testutil.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT",
+		create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
-	testutil.Until(t, "the topic is there", func() bool { return strings.Contains(stele(0, "topic", "list").out, "t ") })
+	testutil.Until(t, "the topic is there", func() bool {
+		return strings.Contains(stele(0, "topic", "list").out, "t ")
+	})
 	described := stele(1, "topic", "describe", "t").out
-	if !strings.Contains(described, "its leader, broker 12, does not respond") || strings.Count(described, "does not respond") != 1 {
+	if !strings.Contains(described, "its leader, broker 12, does not respond") ||
+		strings.Count(described, "does not respond") != 1 {
 		t.Errorf("topic describe:\n%s", described)
 	}
 	r := stele(1, "cluster", "describe")
-	if !strings.Contains(r.err, "log directories of broker 12: no response within 3s") || strings.Count(r.err, "no response") != 1 || strings.Count(r.out, "voter") != 2 || !strings.Contains(r.out, "topics 1, partitions 2") {
+	if !strings.Contains(r.err, "log directories of broker 12: no response within 3s") ||
+		strings.Count(r.err, "no response") != 1 || strings.Count(r.out, "voter") != 2 ||
+		!strings.Contains(r.out, "topics 1, partitions 2") {
 		t.Errorf("cluster describe:\n%s\n%s", r.out, r.err)
 	}
 	tr.stop(1)
 	tr.stop(2)
-	if r := runAt(addr, "", "cluster", "quorum"); r.status != 1 || !strings.Contains(r.err, "describe the quorum: ") || strings.Count(r.out, "missing") != 2 || strings.Count(r.out, "answers") != 1 {
+	if r := runAt(addr, "", "cluster", "quorum"); r.status != 1 || !strings.Contains(r.err, "describe the quorum: ") ||
+		strings.Count(r.out, "missing") != 2 || strings.Count(r.out, "answers") != 1 {
 		t.Errorf("cluster quorum without a majority: status %d\n%s\n%s", r.status, r.out, r.err)
 	}
 }
@@ -285,7 +311,8 @@ func TestEventsWithoutAQuorum(t *testing.T) {
 	addr := tr.nodes[1].Addr("PLAINTEXT").String()
 	tr.stop(3)
 	testutil.Until(t, "broker 3 to be fenced", func() bool {
-		return slices.ContainsFunc(tr.nodes[1].Ledger().Read(time.Now(), ledger.ID{}, 100).Events, func(e *ledger.Event) bool { return strings.Contains(e.Cause, "fenced") })
+		return slices.ContainsFunc(tr.nodes[1].Ledger().Read(time.Now(), ledger.ID{}, 100).Events,
+			func(e *ledger.Event) bool { return strings.Contains(e.Cause, "fenced") })
 	})
 	tr.stop(2)
 	r := runAt(addr, "", "events")

@@ -64,7 +64,8 @@ func TestGrownClusterWarnsWithARepairThatWorks(t *testing.T) {
 	tr.startWith(set, 11, 12)
 	testutil.Until(t, "the broker warns", func() bool {
 		for _, e := range first.Ledger().Read(time.Now(), ledger.ID{}, 1000).Events {
-			if strings.Contains(ledger.Decode[ledger.BrokerInfo](e).Repair, "plan __consumer_offsets --replication-factor 3") {
+			if strings.Contains(ledger.Decode[ledger.BrokerInfo](e).Repair,
+				"plan __consumer_offsets --replication-factor 3") {
 				return true
 			}
 		}
@@ -113,7 +114,9 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 		fmt.Sprint("partition history spread ", offline): "EPOCH",
 	}
 	for command := range commands {
-		testutil.Until(t, command+" succeeds", func() bool { return runAt(tr.bootstrap(), "", strings.Fields(command)...).status == 0 })
+		testutil.Until(t, command+" succeeds", func() bool {
+			return runAt(tr.bootstrap(), "", strings.Fields(command)...).status == 0
+		})
 	}
 	tr.stop(int(down))
 	tr.awaitFenced(down)
@@ -121,7 +124,8 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 	for command, shown := range commands {
 		all.Go(func() {
 			r := runAt(tr.bootstrap(), "", strings.Fields(command)...)
-			if r.status != 1 || !strings.Contains(r.err, "the result is incomplete") || !strings.Contains(r.out, shown) {
+			if r.status != 1 || !strings.Contains(r.err, "the result is incomplete") ||
+				!strings.Contains(r.out, shown) {
 				t.Errorf("%s: status %d\n%s%s", command, r.status, r.out, r.err)
 			}
 		})

@@ -36,7 +36,8 @@ func runAt(bootstrap, stdin string, args ...string) result {
 func check(t *testing.T, r result, status int, args []string, words ...string) {
 	t.Helper()
 	if r.status != status || strings.Count(r.err, "\n") != 1 {
-		t.Errorf("stele %s: status %d instead of %d, standard error %q", strings.Join(args, " "), r.status, status, r.err)
+		t.Errorf("stele %s: status %d instead of %d, standard error %q", strings.Join(args, " "), r.status, status,
+			r.err)
 	}
 	for _, word := range words {
 		if !strings.Contains(r.err, word) {
@@ -142,7 +143,10 @@ func (tr *cluster) stop(i int) {
 func (tr *cluster) awaitFenced(id int32) {
 	tr.t.Helper()
 	for i, n := range tr.nodes {
-		testutil.Until(tr.t, fmt.Sprintf("node %d knows that broker %d is gone", i, id), func() bool { b, _ := n.Image().Broker(id); return b.Fenced })
+		testutil.Until(tr.t, fmt.Sprintf("node %d knows that broker %d is gone", i, id), func() bool {
+			b, _ := n.Image().Broker(id)
+			return b.Fenced
+		})
 	}
 }
 

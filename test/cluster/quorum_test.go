@@ -56,7 +56,8 @@ func TestThreeNodesReplicate(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.start(1, 2, 3)
-	tr.ok("topic", "create", "copied", "--partitions", "3", "--replication-factor", "3", "--config", "min.insync.replicas=2")
+	tr.ok("topic", "create", "copied", "--partitions", "3", "--replication-factor", "3", "--config",
+		"min.insync.replicas=2")
 	produced := 0
 	produce := func() {
 		t.Helper()
@@ -101,7 +102,8 @@ func TestControllersRegisterWithTheActiveOne(t *testing.T) {
 	for {
 		known := 0
 		for i, n := range tr.nodes {
-			if c, ok := tr.nodes[tr.leader()].Quorum().Committed().Controller(int32(i)); ok && c.IncarnationID == n.Incarnation() {
+			if c, ok := tr.nodes[tr.leader()].Quorum().Committed().Controller(int32(i)); ok &&
+				c.IncarnationID == n.Incarnation() {
 				known++
 			}
 		}
@@ -186,7 +188,10 @@ func TestDynamicQuorum(t *testing.T) {
 	tr := newCluster(t)
 	addr := func(i int) string { return fmt.Sprintf("127.0.0.1:%d", tr.ports[i]) }
 	servers := "controller.quorum.bootstrap.servers=" + addr(1) + "," + addr(2) + "," + addr(3)
-	format := []string{"storage", "format", "--set", servers, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://" + addr(1), "--data-dir", tr.dataDir(1)}
+	format := []string{
+		"storage", "format", "--set", servers, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://" + addr(1),
+		"--data-dir", tr.dataDir(1),
+	}
 	check(t, runAt("", "", format...), 1, format, "--standalone", "cluster.id")
 	tr.ok(append(format, "--standalone", "--set", "cluster.id=trio")...)
 	dynamic := []string{"controller.quorum.voters=", servers}
@@ -208,7 +213,8 @@ func TestDynamicQuorum(t *testing.T) {
 	tr.awaitFenced(1)
 	tr.ok("topic", "create", "later", "--replication-factor", "2")
 	for _, command := range []string{"topic describe kept", "events --warnings"} {
-		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(runAt(tr.bootstrap(), "", strings.Fields(command)...).out, "acks=all are rejected"); {
+		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(runAt(tr.bootstrap(), "",
+			strings.Fields(command)...).out, "acks=all are rejected"); {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s does not say that too few are in sync", command)
 			}
@@ -236,7 +242,8 @@ func TestVoterOfAnotherQuorumIsRejected(t *testing.T) {
 	}
 	first := tr.nodes[1]
 	r := runAt(first.Addr("PLAINTEXT").String(), "", "cluster", "voters", "add", addr(2))
-	if r.status != 1 || !strings.Contains(r.err, "INVALID_REQUEST") || !strings.Contains(r.err, "empty metadata directory") {
+	if r.status != 1 || !strings.Contains(r.err, "INVALID_REQUEST") ||
+		!strings.Contains(r.err, "empty metadata directory") {
 		t.Fatalf("status %d: %s%s", r.status, r.out, r.err)
 	}
 	tr.stop(2)
@@ -259,7 +266,8 @@ func TestCopiedVoterIsRejected(t *testing.T) {
 	tr.start(3)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if err := tr.try(ctx, 4, new(bytes.Buffer), "node.id=3", "controller.quorum.request.timeout.ms=15000"); err == nil || !strings.Contains(err.Error(), "is a copy") {
+	if err := tr.try(ctx, 4, new(bytes.Buffer), "node.id=3",
+		"controller.quorum.request.timeout.ms=15000"); err == nil || !strings.Contains(err.Error(), "is a copy") {
 		t.Errorf("the copy: %v", err)
 	}
 }
@@ -286,10 +294,12 @@ func TestQuorumSettingsThatCannotWork(t *testing.T) {
 	tr := newCluster(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if err := tr.try(ctx, 1, new(bytes.Buffer), "cluster.id="); err == nil || !strings.Contains(err.Error(), "set cluster.id to the same value on each") {
+	if err := tr.try(ctx, 1, new(bytes.Buffer), "cluster.id="); err == nil ||
+		!strings.Contains(err.Error(), "set cluster.id to the same value on each") {
 		t.Errorf("without a cluster id: %v", err)
 	}
-	if err := tr.try(ctx, 1, new(bytes.Buffer), "node.id=4"); err == nil || !strings.Contains(err.Error(), "is not in controller.quorum.voters") {
+	if err := tr.try(ctx, 1, new(bytes.Buffer), "node.id=4"); err == nil ||
+		!strings.Contains(err.Error(), "is not in controller.quorum.voters") {
 		t.Errorf("a voter that is not listed: %v", err)
 	}
 	if entries, err := os.ReadDir(tr.dataDir(1)); err == nil && len(entries) > 0 {
@@ -310,7 +320,8 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 	}
 	for _, when := range []string{"emptied", "started again"} {
 		c, _, err := config.Parse(config.Sources{DataDir: tr.dataDir(3), Set: []string{
-			fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[3]), "http.listen=", "node.id=3", "cluster.id=trio", "process.roles=controller", "controller.quorum.voters=" + tr.voters(),
+			fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[3]), "http.listen=", "node.id=3",
+			"cluster.id=trio", "process.roles=controller", "controller.quorum.voters=" + tr.voters(),
 		}})
 		if err != nil {
 			t.Fatal(err)
@@ -321,7 +332,9 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if missing := strings.Join(n.NotReady(), "\n"); !strings.Contains(missing, "voter: this controller has no vote") || !strings.Contains(missing, fmt.Sprintf("stele cluster voters add 127.0.0.1:%d", tr.ports[3])) {
+		if missing := strings.Join(n.NotReady(),
+			"\n"); !strings.Contains(missing, "voter: this controller has no vote") ||
+			!strings.Contains(missing, fmt.Sprintf("stele cluster voters add 127.0.0.1:%d", tr.ports[3])) {
 			t.Errorf("%s: /readyz says %q", when, missing)
 		}
 		n.Stop()

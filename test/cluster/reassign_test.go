@@ -18,7 +18,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// movingTopic is a topic of three partitions with two replicas each on three nodes, and a producer that numbers its records.
+// movingTopic is a topic of three partitions with two replicas each on three nodes, and a producer that numbers its
+// records.
 type movingTopic struct {
 	*cluster
 	client  *kgo.Client
@@ -32,8 +33,10 @@ func newMovingTopic(t *testing.T) *movingTopic {
 	m.startWith([]string{"replica.fetch.max.bytes=20000", "replica.fetch.wait.max.ms=100"}, 1, 2, 3)
 	m.ok("topic", "create", movingName, "--partitions", "3", "--replication-factor", "2")
 	var err error
-	m.client, err = kgo.NewClient(kgo.SeedBrokers(strings.Split(m.bootstrap(), ",")...), kgo.DefaultProduceTopic(movingName), kgo.MetadataMinAge(20*time.Millisecond),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(-1))
+	m.client, err = kgo.NewClient(kgo.SeedBrokers(strings.Split(m.bootstrap(), ",")...),
+		kgo.DefaultProduceTopic(movingName), kgo.MetadataMinAge(20*time.Millisecond),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerLinger(0), kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +108,8 @@ func (m *movingTopic) awaitAssignment(plan admin.Plan) {
 			for _, move := range plan.Partitions {
 				p, _ := n.Image().Partition(move.Topic, move.Partition)
 				_, err := os.Stat(filepath.Join(m.dataDir(id), move.String()))
-				if !slices.Equal(p.Replicas, move.Replicas) || (err == nil) != slices.Contains(move.Replicas, int32(id)) {
+				if !slices.Equal(p.Replicas, move.Replicas) ||
+					(err == nil) != slices.Contains(move.Replicas, int32(id)) {
 					return false
 				}
 			}
@@ -113,7 +117,8 @@ func (m *movingTopic) awaitAssignment(plan admin.Plan) {
 		return true
 	})
 	testutil.Until(m.t, "no throttle is left", func() bool {
-		return strings.Count(m.ok("partition", "throttle"), "-") == 2*len(m.nodes) && !strings.Contains(m.ok("config", "get", "--topic", movingName), "throttled")
+		return strings.Count(m.ok("partition", "throttle"), "-") == 2*len(m.nodes) &&
+			!strings.Contains(m.ok("config", "get", "--topic", movingName), "throttled")
 	})
 }
 
@@ -133,13 +138,14 @@ func (m *movingTopic) plan(args ...string) (string, admin.Plan, admin.PlanStatus
 	return path, plan, v
 }
 
-// A broker is drained while a producer writes: planned, started under a throttle, paused, cancelled, done at the throttle's
-// speed, and undone. No record is lost or doubled, and no throttle is left behind.
+// A broker is drained while a producer writes: planned, started under a throttle, paused, cancelled, done at the
+// throttle's speed, and undone. No record is lost or doubled, and no throttle is left behind.
 func TestReassignUnderLoad(t *testing.T) {
 	t.Parallel()
 	m := newMovingTopic(t)
 	path, plan, v := m.plan("--drain", "3", "--throttle", "20kB")
-	if n := int64(len(v.Partitions)); n == 0 || v.ToCopy < n*2e6 || v.ToCopy > n*2.02e6 || v.Seconds < 100 || v.Brokers[2].After.Replicas != 0 {
+	if n := int64(len(v.Partitions)); n == 0 || v.ToCopy < n*2e6 || v.ToCopy > n*2.02e6 || v.Seconds < 100 ||
+		v.Brokers[2].After.Replicas != 0 {
 		t.Fatalf("%+v", v)
 	}
 	m.underLoad(func() {
@@ -149,8 +155,11 @@ func TestReassignUnderLoad(t *testing.T) {
 		m.rejected("is being reassigned", "reassign", "plan", "--replication-factor", "1")
 
 		m.view("reassign", "pause", path)
-		testutil.Until(t, "the pause shows", func() bool { return strings.Contains(m.ok("partition", "throttle"), "paused") })
-		if fast := m.view("throttle", "1GB"); fast.Seconds != 1 || !strings.Contains(m.ok("partition", "throttle"), "paused") {
+		testutil.Until(t, "the pause shows", func() bool {
+			return strings.Contains(m.ok("partition", "throttle"), "paused")
+		})
+		if fast := m.view("throttle", "1GB"); fast.Seconds != 1 ||
+			!strings.Contains(m.ok("partition", "throttle"), "paused") {
 			t.Errorf("a throttle that is only planned: %+v", fast)
 		}
 		m.awaitStandstill(plan.Partitions[0])
@@ -197,7 +206,8 @@ func TestReassignGoals(t *testing.T) {
 		return v
 	}
 	kafkas := filepath.Join(t.TempDir(), "kafka.json")
-	err := os.WriteFile(kafkas, []byte(`{"version":1,"partitions":[{"topic":"moving","partition":0,"replicas":[1],"log_dirs":["any"]},
+	err := os.WriteFile(kafkas,
+		[]byte(`{"version":1,"partitions":[{"topic":"moving","partition":0,"replicas":[1],"log_dirs":["any"]},
 		{"topic":"moving","partition":1,"replicas":[1]},{"topic":"moving","partition":2,"replicas":[1]}]}`), 0o644)
 	if err != nil {
 		t.Fatal(err)

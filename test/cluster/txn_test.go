@@ -24,7 +24,8 @@ import (
 
 // replicatedTransactions are settings with which three nodes tolerate the abrupt loss of one.
 var replicatedTransactions = []string{
-	"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3", "offsets.topic.replication.factor=3", "transaction.state.log.replication.factor=3",
+	"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3", "offsets.topic.replication.factor=3",
+	"transaction.state.log.replication.factor=3",
 	"transaction.state.log.min.isr=2", "controlled.shutdown.enable=false", "group.initial.rebalance.delay.ms=0",
 }
 
@@ -78,7 +79,8 @@ func coordinatorNode(ctx context.Context, t *testing.T, adm *kadm.Client, id str
 func (tr *cluster) fixedPorts() []string {
 	var listeners []string
 	for i := 1; i <= 3; i++ {
-		listeners = append(listeners, fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", testutil.FreePort(tr.t), tr.ports[i]))
+		listeners = append(listeners, fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d",
+			testutil.FreePort(tr.t), tr.ports[i]))
 	}
 	return listeners
 }
@@ -119,7 +121,8 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 	var mu sync.Mutex
 	committed, unknown := map[string]bool{}, map[string]bool{}
 	for who, opts := range [][]kgo.Opt{nil, {kgo.MaxVersions(kversion.V3_5_0())}} {
-		opts = append(opts, kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID(fmt.Sprint("loop-", who)), kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(20*time.Millisecond))
+		opts = append(opts, kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID(fmt.Sprint("loop-", who)),
+			kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(20*time.Millisecond))
 		i := 0
 		// produce runs one producer until its first error, or until a transaction ends after stop.
 		produce := func() error {
@@ -134,7 +137,8 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 				if err := cl.BeginTransaction(); err != nil {
 					return err
 				}
-				if err := cl.ProduceSync(ctx, kgo.StringRecord(name), kgo.StringRecord(name), kgo.StringRecord(name)).FirstErr(); err != nil {
+				if err := cl.ProduceSync(ctx, kgo.StringRecord(name), kgo.StringRecord(name),
+					kgo.StringRecord(name)).FirstErr(); err != nil {
 					return err
 				}
 				err := cl.EndTransaction(ctx, kgo.TransactionEndTry(commit))
@@ -224,7 +228,9 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 // readCommitted counts the committed values of a topic, at least n of them, up to its end.
 func readCommitted(ctx context.Context, t *testing.T, addrs []string, topic string, n int) map[string]int {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addrs...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxWait(200*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addrs...), kgo.ConsumeTopics(topic),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+		kgo.FetchMaxWait(200*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,7 +258,10 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 	// Produce v12), and succeeds afterwards.
 	t.Parallel()
 	tr := newCluster(t)
-	again := tr.startAll([]string{"transaction.state.log.num.partitions=1", "transaction.state.log.replication.factor=1", "controlled.shutdown.enable=false"})
+	again := tr.startAll([]string{
+		"transaction.state.log.num.partitions=1", "transaction.state.log.replication.factor=1",
+		"controlled.shutdown.enable=false",
+	})
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
 	adm := tr.adm(t)
@@ -269,7 +278,8 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 		}
 	}
 	away, stays := home%3+1, (home+1)%3+1
-	cl, err := kgo.NewClient(kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID("tx"), kgo.DefaultProduceTopic("t"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(20*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID("tx"), kgo.DefaultProduceTopic("t"),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(20*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -277,7 +287,8 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 	if err := cl.BeginTransaction(); err != nil {
 		t.Fatal(err)
 	}
-	if err := cl.ProduceSync(ctx, &kgo.Record{Partition: leaders[away], Value: []byte("a")}, &kgo.Record{Partition: leaders[stays], Value: []byte("b")}).FirstErr(); err != nil {
+	if err := cl.ProduceSync(ctx, &kgo.Record{Partition: leaders[away], Value: []byte("a")},
+		&kgo.Record{Partition: leaders[stays], Value: []byte("b")}).FirstErr(); err != nil {
 		t.Fatal(err)
 	}
 	tr.stop(away)
@@ -296,14 +307,18 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 		}
 	}
 	state := func() string { return describe().State }
-	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, tr.nodes[stays].Addr("PLAINTEXT").String(), wire.DialOptions{})
+	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, tr.nodes[stays].Addr("PLAINTEXT").String(),
+		wire.DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
 	var producer kadm.DescribedTransaction
 	first := func(version int16, partition int32) int16 {
-		b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: producer.ProducerID, Epoch: producer.ProducerEpoch, BaseSequence: 0}, Transactional: true})
+		b := record.NewBuilder(record.BuilderOptions{
+			Producer:      &record.Producer{ID: producer.ProducerID, Epoch: producer.ProducerEpoch, BaseSequence: 0},
+			Transactional: true,
+		})
 		if err := b.Append(time.Now().UnixMilli(), nil, []byte("next"), nil); err != nil {
 			t.Fatal(err)
 		}

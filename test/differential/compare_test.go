@@ -39,12 +39,16 @@ func (p *pairs) same(kind, kafka, stele string) bool {
 
 // idFields maps the fields that hold server-generated IDs to the kind of ID.
 var idFields = map[string]string{
-	"MemberID": "member", "LeaderID": "member", "ClusterID": "cluster", "ProducerID": "producer", "SessionID": "session",
-	"Port": "port", "LogDir": "directory", "Dir": "directory",
+	"MemberID": "member", "LeaderID": "member", "ClusterID": "cluster", "ProducerID": "producer",
+	"SessionID": "session",
+	"Port":      "port", "LogDir": "directory", "Dir": "directory",
 }
 
 // times lists the fields that may hold a reading of the server's clock.
-var times = map[string]bool{"LogAppendTimeMillis": true, "LogAppendTime": true, "Timestamp": true, "LastFetchTimestamp": true, "LastCaughtUpTimestamp": true, "LastTimestamp": true, "MaxTimestamp": true, "FirstTimestamp": true}
+var times = map[string]bool{
+	"LogAppendTimeMillis": true, "LogAppendTime": true, "Timestamp": true, "LastFetchTimestamp": true,
+	"LastCaughtUpTimestamp": true, "LastTimestamp": true, "MaxTimestamp": true, "FirstTimestamp": true,
+}
 
 // unordered lists the collections that Kafka returns in hash order.
 var unordered = map[string]bool{}
@@ -159,7 +163,8 @@ func (c *comparison) values(path, field string, kafka, stele reflect.Value) {
 		c.slices(path+"[]", kafka, stele)
 	case reflect.Array:
 		zero := reflect.Zero(kafka.Type()).Interface()
-		if k, s := kafka.Interface(), stele.Interface(); k != s && (k == zero || s == zero || !c.pairs.same("uuid", fmt.Sprint(k), fmt.Sprint(s))) {
+		if k, s := kafka.Interface(), stele.Interface(); k != s &&
+			(k == zero || s == zero || !c.pairs.same("uuid", fmt.Sprint(k), fmt.Sprint(s))) {
 			c.report(path, fmt.Sprintf("%x", k), fmt.Sprintf("%x", s))
 		}
 	default:
@@ -205,7 +210,8 @@ func (c *comparison) near(path, field string, kafka, stele reflect.Value) bool {
 		since := c.started.Add(-time.Minute).UnixMilli()
 		return kafka.Int() > since && stele.Int() > since
 	}
-	if n := len(c.elements); c.key == 35 && field == "Size" && textOf(c.elements[n-2][0], "Topic") == "__consumer_offsets" {
+	if n := len(c.elements); c.key == 35 && field == "Size" &&
+		textOf(c.elements[n-2][0], "Topic") == "__consumer_offsets" {
 		return kafka.Int() > 0 && stele.Int() > 0 // depends on the coordinator implementation
 	}
 	position := field == "FinalizedFeaturesEpoch" || field == "TotalBytes" || field == "UsableBytes" ||
@@ -249,7 +255,8 @@ func text(v reflect.Value) string {
 }
 
 // names lists the fields that identify an element of a collection.
-var names = []string{"Topic", "MemberID", "TopicID", "Partition", "Group", "Name", "ResourceType", "ResourceName", "Key", "NodeID", "ApiKey", "InstanceID", "ClientID", "ProducerID",
+var names = []string{"Topic", "MemberID", "TopicID", "Partition", "Group", "Name", "ResourceType", "ResourceName",
+	"Key", "NodeID", "ApiKey", "InstanceID", "ClientID", "ProducerID",
 	"EntityType", "ReplicaID", "Feature", "ConfigName", "Source", "PrincipalType"}
 
 // number returns a label that is the same for both IDs of a known pair.
@@ -328,7 +335,9 @@ func (c *comparison) slices(path string, kafka, stele reflect.Value) {
 		c.report(path+" (count)", fmt.Sprint(kafka.Len()), fmt.Sprint(stele.Len()))
 	}
 	c.aligned(path, left, right, kafka, stele)
-	if len(alone[0]) == len(alone[1]) && (strings.Contains(strings.Join(left, ""), "TopicID=uuid") || strings.Contains(strings.Join(left, ""), "MemberID=")) {
+	if len(alone[0]) == len(alone[1]) &&
+		(strings.Contains(strings.Join(left, ""), "TopicID=uuid") ||
+			strings.Contains(strings.Join(left, ""), "MemberID=")) {
 		c.anonymous(path, alone)
 		return
 	}
@@ -414,7 +423,8 @@ func (c *comparison) bytes(path, field string, kafka, stele reflect.Value) {
 	}
 	left, right := split(kafka.Bytes()), split(stele.Bytes())
 	if len(left) != len(right) {
-		c.report(path+".(batches)", fmt.Sprint(len(left), " in ", kafka.Len(), " bytes"), fmt.Sprint(len(right), " in ", stele.Len(), " bytes"))
+		c.report(path+".(batches)", fmt.Sprint(len(left), " in ", kafka.Len(), " bytes"),
+			fmt.Sprint(len(right), " in ", stele.Len(), " bytes"))
 	}
 	for i := range min(len(left), len(right)) {
 		c.batch(path, left[i], right[i])

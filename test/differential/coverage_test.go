@@ -73,7 +73,8 @@ func (f figures) short(key, version int16) string {
 // table formats the coverage of every shared key and version, and lists the missed thresholds.
 func (r *run) table() (table string, lacking []string) {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%-26s %3s %3s %6s %10s %9s %6s %8s\n", "API", "key", "v", "sent", "successful", "malformed", "equal", "accepted")
+	fmt.Fprintf(&b, "%-26s %3s %3s %6s %10s %9s %6s %8s\n", "API", "key", "v", "sent", "successful", "malformed",
+		"equal", "accepted")
 	var total figures
 	for _, key := range NodeKeys {
 		served, ok := r.versions[key]
@@ -83,14 +84,17 @@ func (r *run) table() (table string, lacking []string) {
 		}
 		for v := served[0]; v <= served[1]; v++ {
 			f := r.coverage.of(key, v)
-			fmt.Fprintf(&b, "%-26s %3d %3d %6d %10d %9d %6d %8d\n", kmsg.NameForKey(key), key, v, f.sent, f.successful, f.malformed, f.equal, f.accepted)
+			fmt.Fprintf(&b, "%-26s %3d %3d %6d %10d %9d %6d %8d\n", kmsg.NameForKey(key), key, v, f.sent, f.successful,
+				f.malformed, f.equal, f.accepted)
 			if why := f.short(key, v); why != "" {
 				lacking = append(lacking, fmt.Sprintf("%s v%d: %s (%+v)", kmsg.NameForKey(key), v, why, f))
 			}
-			total.sent, total.successful, total.malformed = total.sent+f.sent, total.successful+f.successful, total.malformed+f.malformed
+			total.sent, total.successful, total.malformed =
+				total.sent+f.sent, total.successful+f.successful, total.malformed+f.malformed
 			total.equal, total.accepted = total.equal+f.equal, total.accepted+f.accepted
 		}
 	}
-	fmt.Fprintf(&b, "%-26s %3s %3s %6d %10d %9d %6d %8d\n", "all", "", "", total.sent, total.successful, total.malformed, total.equal, total.accepted)
+	fmt.Fprintf(&b, "%-26s %3s %3s %6d %10d %9d %6d %8d\n", "all", "", "", total.sent, total.successful,
+		total.malformed, total.equal, total.accepted)
 	return b.String(), lacking
 }

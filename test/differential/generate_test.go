@@ -27,7 +27,10 @@ type membership struct {
 type generator func(l *lane, f *fixture, version int16) kmsg.Request
 
 func (l *lane) fixture() *fixture {
-	f := &fixture{one: l.fresh("one"), three: l.fresh("three"), growing: l.fresh("growing"), group: l.fresh("group"), members: map[string]*membership{}}
+	f := &fixture{
+		one: l.fresh("one"), three: l.fresh("three"), growing: l.fresh("growing"), group: l.fresh("group"),
+		members: map[string]*membership{},
+	}
 	l.aside++
 	defer func() { l.aside-- }()
 	req := createRequest(f.one, 1, 1)
@@ -122,7 +125,8 @@ func fetchRequest(at ...fetchAt) *kmsg.FetchRequest {
 	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 0, 0, 50<<20, -1
 	for _, a := range at {
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.FetchOffset, p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset, p.PartitionMaxBytes = a.partition, a.offset, -1, -1, -1, 1<<20
+		p.Partition, p.FetchOffset, p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset, p.PartitionMaxBytes =
+			a.partition, a.offset, -1, -1, -1, 1<<20
 		if n := len(req.Topics); n > 0 && req.Topics[n-1].Topic == a.topic {
 			req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, p)
 			continue
@@ -219,7 +223,9 @@ var generators = map[int16]generator{
 	0: func(l *lane, f *fixture, version int16) kmsg.Request {
 		req := produceRequest(pick[int16](l, -1, 1), f.one, 0, plain(1+l.rng.IntN(5), stamp))
 		if l.chance(40) {
-			addProduce(req, f.three, int32(l.rng.IntN(3)), batch(record.BuilderOptions{Codec: pick(l, record.None, record.Gzip, record.Snappy, record.LZ4)}, some(3, stamp)...))
+			addProduce(req, f.three, int32(l.rng.IntN(3)), batch(record.BuilderOptions{
+				Codec: pick(l, record.None, record.Gzip, record.Snappy, record.LZ4),
+			}, some(3, stamp)...))
 		}
 		return req
 	},
@@ -288,7 +294,8 @@ var generators = map[int16]generator{
 		g.Group, g.MemberEpoch = f.group, -1
 		for _, name := range []string{f.three, f.one}[:1+l.rng.IntN(2)] {
 			t := kmsg.NewOffsetFetchRequestGroupTopic()
-			t.Topic, t.TopicID, t.Partitions = name, topicID(name), []int32{0, 1, int32(l.rng.IntN(4))}[:1+l.rng.IntN(3)]
+			t.Topic, t.TopicID, t.Partitions =
+				name, topicID(name), []int32{0, 1, int32(l.rng.IntN(4))}[:1+l.rng.IntN(3)]
 			g.Topics = append(g.Topics, t)
 		}
 		req.Groups = append(req.Groups, g)
@@ -322,7 +329,9 @@ var generators = map[int16]generator{
 			return req
 		}
 		first := l.do(version, joinRequest(group, "", version))
-		l.keepText("member:"+group, first, func(resp kmsg.Response) string { return resp.(*kmsg.JoinGroupResponse).MemberID })
+		l.keepText("member:"+group, first, func(resp kmsg.Response) string {
+			return resp.(*kmsg.JoinGroupResponse).MemberID
+		})
 		req := joinRequest(group, member(group), version)
 		req.Reason = ptr("because")
 		return req
@@ -472,7 +481,8 @@ var generators = map[int16]generator{
 	44: func(l *lane, f *fixture, version int16) kmsg.Request {
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		req.ValidateOnly = l.chance(50)
-		addAlter(req, kmsg.ConfigResourceTypeTopic, f.growing, 0, "retention.ms", ptr(fmt.Sprint(1000000000+l.rng.IntN(1000))))
+		addAlter(req, kmsg.ConfigResourceTypeTopic, f.growing, 0, "retention.ms",
+			ptr(fmt.Sprint(1000000000+l.rng.IntN(1000))))
 		return req
 	},
 	47: func(l *lane, f *fixture, version int16) kmsg.Request {
@@ -559,7 +569,10 @@ func describeConfigs(kind kmsg.ConfigResourceType, name string, settings ...stri
 	return req
 }
 
-func addAlter(req *kmsg.IncrementalAlterConfigsRequest, kind kmsg.ConfigResourceType, resource string, op int8, name string, value *string) {
+func addAlter(
+	req *kmsg.IncrementalAlterConfigsRequest, kind kmsg.ConfigResourceType, resource string, op int8, name string,
+	value *string,
+) {
 	c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
 	c.Name, c.Op, c.Value = name, kmsg.IncrementalAlterConfigOp(op), value
 	for i := range req.Resources {

@@ -97,7 +97,10 @@ const mainConn = "main"
 var clientID = "differential"
 
 // readers lists the read-only APIs. They are retried on a mismatch, because an earlier change may still be propagating.
-var readers = map[int16]bool{2: true, 3: true, 9: true, 10: true, 15: true, 16: true, 18: true, 23: true, 32: true, 35: true, 48: true, 55: true, 60: true, 74: true, 75: true}
+var readers = map[int16]bool{
+	2: true, 3: true, 9: true, 10: true, 15: true, 16: true, 18: true, 23: true, 32: true, 35: true, 48: true, 55: true,
+	60: true, 74: true, 75: true,
+}
 
 // waits lists the retriable errors that mean a leader (5 to 7, 13), coordinator (14 to 16) or controller (41) is not
 // ready.
@@ -115,7 +118,9 @@ func (l *lane) passing(got sent) bool {
 	var unready [2]bool
 	for i, o := range got.outcomes {
 		if o.resp != nil {
-			unready[i] = contains(append(nestedErrors(o.resp), topError(o.resp)), func(code int16) bool { return slices.Contains(waits, code) })
+			unready[i] = contains(append(nestedErrors(o.resp), topError(o.resp)), func(code int16) bool {
+				return slices.Contains(waits, code)
+			})
 		}
 	}
 	return unready[0] != unready[1]
@@ -147,7 +152,8 @@ func (l *lane) attempt(connection string, version int16, req kmsg.Request) sent 
 		took[i] = time.Since(began)
 	})
 	if slow := time.Since(began); slow > 500*time.Millisecond {
-		fmt.Printf("slow: %s v%d kafka %v stele %v %s\n", kmsg.NameForKey(req.Key()), version, took[0], took[1], show(req)[:min(300, len(show(req)))])
+		fmt.Printf("slow: %s v%d kafka %v stele %v %s\n", kmsg.NameForKey(req.Key()), version, took[0], took[1],
+			show(req)[:min(300, len(show(req)))])
 	}
 	l.after(connection, got.outcomes)
 	got.findings = l.compare(got)
@@ -240,7 +246,8 @@ func (l *lane) record(got sent, connection string, malformed bool) {
 		}
 	}
 	fresh := l.ledger.add(got.findings, func() string {
-		return fmt.Sprintf("lane %s step %d (%s)\n    request: %s\n    kafka:   %s\n    stele:   %s", l.name, l.step, connection,
+		return fmt.Sprintf("lane %s step %d (%s)\n    request: %s\n    kafka:   %s\n    stele:   %s", l.name, l.step,
+			connection,
 			show(got.req), show(got.outcomes[0].resp), show(got.outcomes[1].resp))
 	})
 	if l.aside > 0 {
@@ -321,11 +328,16 @@ func (l *lane) await(p pending) sent {
 // quiet sends a request that may get no response.
 func (l *lane) quiet(version int16, req kmsg.Request) sent {
 	resolved := l.resolved(req, version)
-	return l.bytes(version, req, false, func(i int) []byte { return frame(resolved[i], version, 77, &clientID) }, (*side).raw)
+	return l.bytes(version, req, false, func(i int) []byte {
+		return frame(resolved[i], version, 77, &clientID)
+	}, (*side).raw)
 }
 
 // bytes sends raw bytes, which need not be a valid request.
-func (l *lane) bytes(version int16, req kmsg.Request, malformed bool, make func(i int) []byte, how func(s *side, connection string, b []byte, key, version int16, correlation int32) outcome) sent {
+func (l *lane) bytes(
+	version int16, req kmsg.Request, malformed bool, make func(i int) []byte,
+	how func(s *side, connection string, b []byte, key, version int16, correlation int32) outcome,
+) sent {
 	got := sent{req: req, version: version}
 	for try := 0; try < 5; try++ {
 		began := time.Now()
@@ -333,7 +345,8 @@ func (l *lane) bytes(version int16, req kmsg.Request, malformed bool, make func(
 			got.outcomes[i] = how(s, "raw", make(i), req.Key(), version, 77)
 		})
 		if slow := time.Since(began); slow > 500*time.Millisecond {
-			fmt.Printf("slow: %s v%d after %v, damaged: %s; %s and %s\n", kmsg.NameForKey(req.Key()), version, slow, l.damage, got.outcomes[0].fate, got.outcomes[1].fate)
+			fmt.Printf("slow: %s v%d after %v, damaged: %s; %s and %s\n", kmsg.NameForKey(req.Key()), version, slow,
+				l.damage, got.outcomes[0].fate, got.outcomes[1].fate)
 		}
 		l.after("raw", got.outcomes)
 		got.findings = l.compare(got)
@@ -469,7 +482,8 @@ func (l *lane) settle(topic string, partitions int) {
 	})
 	if unsettled[0] || unsettled[1] {
 		// Abort the lane, since later differences would only be consequences.
-		panic(fmt.Sprintf("topic %s does not come to %d partitions in %v, by Kafka: %t, by Stele: %t", topic, partitions, settling, !unsettled[0], !unsettled[1]))
+		panic(fmt.Sprintf("topic %s does not come to %d partitions in %v, by Kafka: %t, by Stele: %t", topic,
+			partitions, settling, !unsettled[0], !unsettled[1]))
 	}
 }
 

@@ -67,7 +67,8 @@ func (l *ledger) add(findings []Finding, example func() string) int {
 	for _, f := range findings {
 		if id, ok := acceptedAs(f); ok {
 			if l.accepted[id]++; l.accepted[id] == 1 {
-				l.examples[id] = fmt.Sprintf("%s: %s\n    kafka: %s\n    stele: %s\n    %s\n", id, f.Path, f.Kafka, f.Stele, example())
+				l.examples[id] = fmt.Sprintf("%s: %s\n    kafka: %s\n    stele: %s\n    %s\n", id, f.Path, f.Kafka,
+					f.Stele, example())
 			}
 			continue
 		}
@@ -84,7 +85,8 @@ func (l *ledger) add(findings []Finding, example func() string) int {
 	return unaccepted
 }
 
-var variable = regexp.MustCompile(`[0-9a-f]{16,}|"TopicID":\[[0-9,]*\]|\d{3,}|-\d+\b|[A-Za-z-]+(\.\d)?-(one|three|growing|group|[a-z]+)-(\d+|#)`)
+var variable = regexp.MustCompile(
+	`[0-9a-f]{16,}|"TopicID":\[[0-9,]*\]|\d{3,}|-\d+\b|[A-Za-z-]+(\.\d)?-(one|three|growing|group|[a-z]+)-(\d+|#)`)
 
 // generic masks the request-specific parts of a value.
 func generic(s string) string {
@@ -100,10 +102,12 @@ func (l *ledger) report() string {
 	defer l.mu.Unlock()
 	var b strings.Builder
 	all := slices.SortedFunc(maps.Values(l.kinds), func(x, y *kind) int {
-		return cmp.Or(cmp.Compare(x.first.Key, y.first.Key), cmp.Compare(x.first.Path, y.first.Path), cmp.Compare(y.count, x.count))
+		return cmp.Or(cmp.Compare(x.first.Key, y.first.Key), cmp.Compare(x.first.Path, y.first.Path),
+			cmp.Compare(y.count, x.count))
 	})
 	for i, k := range all {
-		fmt.Fprintf(&b, "%d. %s (%d) v%v, %d times, %s\n    kafka: %s\n    stele: %s\n    %s\n", i+1, kmsg.NameForKey(k.first.Key), k.first.Key,
+		fmt.Fprintf(&b, "%d. %s (%d) v%v, %d times, %s\n    kafka: %s\n    stele: %s\n    %s\n", i+1,
+			kmsg.NameForKey(k.first.Key), k.first.Key,
 			slices.Sorted(maps.Keys(k.versions)), k.count, k.first.Path, k.first.Kafka, k.first.Stele, k.example)
 	}
 	return b.String()

@@ -53,7 +53,8 @@ func TestDifferential(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &run{seed: seed, only: only, addrs: addrs, tape: kafka, started: time.Now(), pairs: &pairs{kafka: map[string]string{}, stele: map[string]string{}},
+	r := &run{seed: seed, only: only, addrs: addrs, tape: kafka, started: time.Now(),
+		pairs:    &pairs{kafka: map[string]string{}, stele: map[string]string{}},
 		coverage: newCoverage(), ledger: newLedger(), versions: map[int16][2]int16{}}
 	if kafka != nil && kafka.replayed {
 		r.started = kafka.started // reuse the recorded start time
@@ -79,7 +80,8 @@ func TestDifferential(t *testing.T) {
 	}
 	report := r.ledger.report()
 	path := filepath.Join(os.TempDir(), "stele-differential.txt")
-	if err := os.WriteFile(path, []byte(report+"\nAccepted, the first of each:\n"+r.ledger.accounts()), 0o644); err != nil {
+	if err := os.WriteFile(path, []byte(report+"\nAccepted, the first of each:\n"+r.ledger.accounts()),
+		0o644); err != nil {
 		t.Error(err)
 	}
 	if n := len(r.ledger.kinds); n > 0 {
@@ -256,7 +258,8 @@ func (r *run) timed(name string, fn func(l *lane)) {
 	}()
 	fn(l)
 	if took := time.Since(began); took > 3*time.Second {
-		fmt.Printf("%v: %s took %v for %d steps\n", time.Since(l.began).Round(time.Second), name, took.Round(time.Millisecond), l.step)
+		fmt.Printf("%v: %s took %v for %d steps\n", time.Since(l.began).Round(time.Second), name,
+			took.Round(time.Millisecond), l.step)
 	}
 }
 

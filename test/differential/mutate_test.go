@@ -86,7 +86,11 @@ func fieldsOf(v reflect.Value, name string, found *[]place) {
 	}
 }
 
-var strangeNames = []string{"", ".", "..", "nobody-made-this", "a b", "umlaut-\u00fc", "\u65e5\u672c\u8a9e", "emoji-\U0001f642", "slash/slash", "__consumer_offsets", "__transaction_state", "__cluster_metadata", strings.Repeat("x", 249), strings.Repeat("x", 250), "colon:colon", "UPPER"}
+var strangeNames = []string{
+	"", ".", "..", "nobody-made-this", "a b", "umlaut-\u00fc", "\u65e5\u672c\u8a9e", "emoji-\U0001f642", "slash/slash",
+	"__consumer_offsets", "__transaction_state", "__cluster_metadata", strings.Repeat("x", 249),
+	strings.Repeat("x", 250), "colon:colon", "UPPER",
+}
 
 // strangeName picks an unusual name. If the request could create a group or topic, the name is unique to the lane.
 func (l *lane) strangeName(key int16, field string) string {
@@ -98,7 +102,8 @@ func (l *lane) strangeName(key int16, field string) string {
 	if strings.HasPrefix(field, "Group") && name != "" {
 		return name + "-" + strings.ReplaceAll(l.name, "/", ".")
 	}
-	if (key == 3 || key == 19) && validTopic.MatchString(name) && !strings.HasPrefix(name, ".") && !strings.HasPrefix(name, "__") {
+	if (key == 3 || key == 19) && validTopic.MatchString(name) && !strings.HasPrefix(name, ".") &&
+		!strings.HasPrefix(name, "__") {
 		name = strings.ReplaceAll(l.name, "/", ".") + "-" + name
 		name = name[:min(len(name), 249)]
 	}
@@ -106,7 +111,9 @@ func (l *lane) strangeName(key int16, field string) string {
 }
 
 // leftAlone lists the fields that are not mutated, because that would cause long waits or huge responses.
-var leftAlone = map[string]bool{"MaxWaitMillis": true, "TimeoutMillis": true, "RebalanceTimeoutMillis": true, "TransactionTimeoutMillis": false}
+var leftAlone = map[string]bool{
+	"MaxWaitMillis": true, "TimeoutMillis": true, "RebalanceTimeoutMillis": true, "TransactionTimeoutMillis": false,
+}
 
 func (l *lane) bend(key int16, p place) {
 	if leftAlone[p.name] {
@@ -155,7 +162,8 @@ func (l *lane) bend(key int16, p place) {
 	case reflect.Slice:
 		if v.Type().Elem().Kind() == reflect.Uint8 {
 			if key == 0 {
-				v.SetBytes(pick(l, []byte{}, []byte{0}, bytes.Repeat([]byte{0}, 61), v.Bytes()[:v.Len()/2])) // for null, see producePlay
+				// for null, see producePlay
+				v.SetBytes(pick(l, []byte{}, []byte{0}, bytes.Repeat([]byte{0}, 61), v.Bytes()[:v.Len()/2]))
 				return
 			}
 			v.SetBytes(pick(l, nil, []byte{}, []byte{0}, bytes.Repeat([]byte{0}, 61), v.Bytes()[:v.Len()/2]))
@@ -205,15 +213,17 @@ var damages = []damage{
 	{"trailing bytes", false, false, func(l *lane, b []byte, req kmsg.Request, _ []int, at float64) []byte {
 		return resize(append(b, make([]byte, 1+int(at*20))...))
 	}},
-	{"a count beyond the bytes", false, true, func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte {
-		return l.miscount(b, req, counts, at, 0x7ffffff0)
-	}},
+	{"a count beyond the bytes", false, true,
+		func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte {
+			return l.miscount(b, req, counts, at, 0x7ffffff0)
+		}},
 	{"a negative count", false, true, func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte {
 		return l.miscount(b, req, counts, at, 0xfffffff0)
 	}},
-	{"a count too high by one", false, true, func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte {
-		return l.miscount(b, req, counts, at, 1)
-	}},
+	{"a count too high by one", false, true,
+		func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte {
+			return l.miscount(b, req, counts, at, 1)
+		}},
 	{"a count of null", false, true, func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte {
 		return l.miscount(b, req, counts, at, 0xffffffff)
 	}},

@@ -41,7 +41,9 @@ func some(n int, from int64) []rec {
 
 // idempotent returns a batch of n records from an idempotent producer.
 func idempotent(id int64, epoch int16, sequence int32, n int) []byte {
-	return batch(record.BuilderOptions{Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}}, some(n, stamp+int64(sequence))...)
+	return batch(record.BuilderOptions{
+		Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence},
+	}, some(n, stamp+int64(sequence))...)
 }
 
 // Offsets of header fields.

@@ -38,7 +38,9 @@ func apiVersionsPlay(l *lane) {
 	for v := int16(0); v <= l.versions[18][1]; v++ {
 		request(v, nil)
 	}
-	for _, name := range []string{"", "sp ace", "a.b-c", "-a", "a-", ".a", "\u00fc", "UPPER", strings.Repeat("n", 300), "under_score"} {
+	for _, name := range []string{
+		"", "sp ace", "a.b-c", "-a", "a-", ".a", "\u00fc", "UPPER", strings.Repeat("n", 300), "under_score",
+	} {
 		request(l.version(18, 3), func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = name })
 		request(l.version(18, 3), func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareVersion = name })
 	}
@@ -79,7 +81,8 @@ func quorumPlay(l *lane) {
 		for i := 0; i < len(topics); i += 2 {
 			t := kmsg.NewDescribeQuorumRequestTopic()
 			t.Topic = topics[i].(string)
-			t.Partitions = append(t.Partitions, kmsg.DescribeQuorumRequestTopicPartition{Partition: int32(topics[i+1].(int))})
+			t.Partitions = append(t.Partitions,
+				kmsg.DescribeQuorumRequestTopicPartition{Partition: int32(topics[i+1].(int))})
 			req.Topics = append(req.Topics, t)
 		}
 		l.do(l.version(55), req)
@@ -182,13 +185,18 @@ func quotasPlay(l *lane) {
 		return kmsg.AlterClientQuotasRequestEntryOp{Key: key, Value: value, Remove: remove}
 	}
 	where := func(kind string, match int8, name *string) kmsg.DescribeClientQuotasRequestComponent {
-		return kmsg.DescribeClientQuotasRequestComponent{EntityType: kind, MatchType: kmsg.QuotasMatchType(match), Match: name}
+		return kmsg.DescribeClientQuotasRequestComponent{
+			EntityType: kind, MatchType: kmsg.QuotasMatchType(match), Match: name,
+		}
 	}
 	user, client := l.fresh("user"), l.fresh("client")
 	describe(false)
 	big := float64(1 << 40)
-	alter(false, []entity{{Type: "user", Name: &user}}, op("producer_byte_rate", big, false), op("consumer_byte_rate", big+0.5, false))
-	alter(false, []entity{{Type: "user", Name: &user}, {Type: "client-id", Name: &client}}, op("request_percentage", 500, false))
+	alter(false, []entity{{Type: "user", Name: &user}}, op("producer_byte_rate", big, false),
+		op("consumer_byte_rate", big+0.5, false))
+	alter(false, []entity{
+		{Type: "user", Name: &user}, {Type: "client-id", Name: &client},
+	}, op("request_percentage", 500, false))
 	alter(false, []entity{{Type: "client-id", Name: nil}}, op("producer_byte_rate", big, false))
 	alter(true, []entity{{Type: "client-id", Name: &client}}, op("producer_byte_rate", big, false))
 	describe(false)
@@ -212,10 +220,15 @@ func quotasPlay(l *lane) {
 		describe(strict, where("user", 0, &user), where("user", 0, &user))
 	}
 	for _, entities := range [][]entity{
-		nil, {{Type: "nonsense", Name: &user}}, {{Type: "", Name: &user}}, {{Type: "user", Name: ptr("")}}, {{Type: "user", Name: &user}, {Type: "user", Name: &user}},
-		{{Type: "ip", Name: ptr("127.0.0.9")}}, {{Type: "ip", Name: ptr("not an address at all")}}, {{Type: "ip", Name: nil}}, {{Type: "ip", Name: ptr("127.0.0.9")}, {Type: "user", Name: &user}},
+		nil, {{Type: "nonsense", Name: &user}}, {{Type: "", Name: &user}}, {{Type: "user", Name: ptr("")}},
+		{{Type: "user", Name: &user}, {Type: "user", Name: &user}},
+		{{Type: "ip", Name: ptr("127.0.0.9")}}, {{Type: "ip", Name: ptr("not an address at all")}},
+		{{Type: "ip", Name: nil}}, {{Type: "ip", Name: ptr("127.0.0.9")}, {Type: "user", Name: &user}},
 	} {
-		for _, o := range []kmsg.AlterClientQuotasRequestEntryOp{op("producer_byte_rate", big, false), op("connection_creation_rate", 1000, false), op("nonsense", 1, false), op("producer_byte_rate", 0, true)} {
+		for _, o := range []kmsg.AlterClientQuotasRequestEntryOp{
+			op("producer_byte_rate", big, false), op("connection_creation_rate", 1000, false), op("nonsense", 1, false),
+			op("producer_byte_rate", 0, true),
+		} {
 			alter(l.chance(50), entities, o)
 		}
 	}
@@ -225,13 +238,17 @@ func quotasPlay(l *lane) {
 		alter(true, []entity{{Type: "user", Name: &user}}, op("controller_mutation_rate", value, false))
 	}
 	alter(false, []entity{{Type: "user", Name: &user}})
-	alter(false, []entity{{Type: "user", Name: &user}}, op("producer_byte_rate", big, false), op("producer_byte_rate", 0, true))
-	alter(false, []entity{{Type: "user", Name: &user}}, op("consumer_byte_rate", 0, true), op("consumer_byte_rate", 0, true))
+	alter(false, []entity{{Type: "user", Name: &user}}, op("producer_byte_rate", big, false),
+		op("producer_byte_rate", 0, true))
+	alter(false, []entity{{Type: "user", Name: &user}}, op("consumer_byte_rate", 0, true),
+		op("consumer_byte_rate", 0, true))
 	alter(false, []entity{{Type: "client-id", Name: nil}}, op("producer_byte_rate", 0, true))
 	clear := func(entities ...entity) {
 		req := kmsg.NewPtrAlterClientQuotasRequest()
 		e := kmsg.NewAlterClientQuotasRequestEntry()
-		e.Entity, e.Ops = entities, []kmsg.AlterClientQuotasRequestEntryOp{op("producer_byte_rate", 0, true), op("consumer_byte_rate", 0, true)}
+		e.Entity, e.Ops = entities, []kmsg.AlterClientQuotasRequestEntryOp{
+			op("producer_byte_rate", 0, true), op("consumer_byte_rate", 0, true),
+		}
 		req.Entries = append(req.Entries, e)
 		l.tidy(1, req)
 	}
@@ -240,7 +257,8 @@ func quotasPlay(l *lane) {
 	two := kmsg.NewPtrAlterClientQuotasRequest()
 	for range 2 {
 		e := kmsg.NewAlterClientQuotasRequestEntry()
-		e.Entity, e.Ops = []entity{{Type: "client-id", Name: &client}}, []kmsg.AlterClientQuotasRequestEntryOp{op("producer_byte_rate", big, false)}
+		e.Entity, e.Ops = []entity{{Type: "client-id", Name: &client}},
+			[]kmsg.AlterClientQuotasRequestEntryOp{op("producer_byte_rate", big, false)}
 		two.Entries = append(two.Entries, e)
 	}
 	l.do(l.version(49), two)
@@ -298,7 +316,9 @@ func topicPartitionsPlay(l *lane) {
 func framesPlay(l *lane) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	send := func(b []byte, key, version int16) {
-		l.bytes(0, req, true, func(int) []byte { return append([]byte{}, b...) }, func(s *side, c string, b []byte, _, _ int16, id int32) outcome {
+		l.bytes(0, req, true, func(int) []byte {
+			return append([]byte{}, b...)
+		}, func(s *side, c string, b []byte, _, _ int16, id int32) outcome {
 			return s.raw(c, b, key, version, id)
 		})
 	}
@@ -322,8 +342,11 @@ func framesPlay(l *lane) {
 		}
 	}
 	size := func(n uint32, rest ...byte) []byte { return append(binary.BigEndian.AppendUint32(nil, n), rest...) }
-	for _, b := range [][]byte{size(0), size(1, 0), size(0xffffffff), size(0x80000000), size(0x7fffffff), size(104857601), size(4, 0, 18, 0, 0), size(8, 0, 18, 0, 0, 0, 0, 0, 77),
-		size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0xff, 0xff), size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0xff, 0xfe), size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0x7f, 0xff), []byte("GET / HTTP/1.1\r\nHost: here\r\n\r\n"), {0x16, 3, 1, 0, 200, 1, 0, 0}} {
+	for _, b := range [][]byte{size(0), size(1, 0), size(0xffffffff), size(0x80000000), size(0x7fffffff),
+		size(104857601), size(4, 0, 18, 0, 0), size(8, 0, 18, 0, 0, 0, 0, 0, 77),
+		size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0xff, 0xff), size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0xff, 0xfe),
+		size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0x7f, 0xff), []byte("GET / HTTP/1.1\r\nHost: here\r\n\r\n"),
+		{0x16, 3, 1, 0, 200, 1, 0, 0}} {
 		send(b, 18, 0)
 	}
 	// A name that is not valid UTF-8.

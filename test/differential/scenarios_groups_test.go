@@ -73,7 +73,9 @@ func joinPlay(l *lane) {
 		l.do(l.version(8), commit)
 		l.do(v, joinRequest(m.group, who+"x", v))
 	}
-	for _, group := range []string{"", nobodys, l.fresh(strings.Repeat("j", 300)), l.fresh("gr\u00fcppe"), l.fresh("a b")} {
+	for _, group := range []string{
+		"", nobodys, l.fresh(strings.Repeat("j", 300)), l.fresh("gr\u00fcppe"), l.fresh("a b"),
+	} {
 		l.do(l.version(12), heartbeat(group, member(m.symbol), 1, nil))
 		req := syncRequest(m, true)
 		req.Group = group
@@ -84,7 +86,10 @@ func joinPlay(l *lane) {
 		l.do(l.version(11), joinRequest(group, "unknown", v))
 	}
 	// Wrong protocol names in sync.
-	for _, p := range [][2]*string{{ptr("other"), ptr("range")}, {ptr("consumer"), ptr("other")}, {nil, nil}, {ptr(""), ptr("")}, {nil, ptr("range")}} {
+	for _, p := range [][2]*string{
+		{ptr("other"), ptr("range")}, {ptr("consumer"), ptr("other")}, {nil, nil}, {ptr(""), ptr("")},
+		{nil, ptr("range")},
+	} {
 		req := syncRequest(m, false)
 		req.ProtocolType, req.Protocol = p[0], p[1]
 		l.do(l.version(14, 5), req)
@@ -161,7 +166,9 @@ func joinPlay(l *lane) {
 			req.MemberID = ""
 		}
 		req.InstanceID = instance
-		l.keepText("member:"+confused, l.do(l.version(11, 5), req), func(resp kmsg.Response) string { return resp.(*kmsg.JoinGroupResponse).MemberID })
+		l.keepText("member:"+confused, l.do(l.version(11, 5), req), func(resp kmsg.Response) string {
+			return resp.(*kmsg.JoinGroupResponse).MemberID
+		})
 	}
 }
 
@@ -186,7 +193,9 @@ func rebalancePlay(l *lane) {
 	req := joinRequest(a.group, "", v)
 	if v >= 4 {
 		first := l.on("second", v, req)
-		l.keepText("member:"+b.symbol, first, func(resp kmsg.Response) string { return resp.(*kmsg.JoinGroupResponse).MemberID })
+		l.keepText("member:"+b.symbol, first, func(resp kmsg.Response) string {
+			return resp.(*kmsg.JoinGroupResponse).MemberID
+		})
 		req = joinRequest(a.group, member(b.symbol), v)
 	}
 	waiting := l.send("second", v, req)
@@ -201,7 +210,9 @@ func rebalancePlay(l *lane) {
 	l.do(l.version(15), describeGroups(a.group))
 	l.do(l.version(11), joinRequest(a.group, member(a.symbol), v))
 	joined := l.await(waiting)
-	l.keepText("member:"+b.symbol, joined, func(resp kmsg.Response) string { return resp.(*kmsg.JoinGroupResponse).MemberID })
+	l.keepText("member:"+b.symbol, joined, func(resp kmsg.Response) string {
+		return resp.(*kmsg.JoinGroupResponse).MemberID
+	})
 	a.generation, b.generation = 2, 2
 	l.do(l.version(15), describeGroups(a.group))
 	follower := l.send("second", l.version(14), syncRequest(b, false))
@@ -249,7 +260,9 @@ func staticPlay(l *lane) {
 			change(req)
 		}
 		got := l.do(l.version(11, 5), req)
-		l.keepText("member:"+name, got, func(resp kmsg.Response) string { return resp.(*kmsg.JoinGroupResponse).MemberID })
+		l.keepText("member:"+name, got, func(resp kmsg.Response) string {
+			return resp.(*kmsg.JoinGroupResponse).MemberID
+		})
 		return got
 	}
 	first := l.fresh("m")
@@ -277,15 +290,21 @@ func staticPlay(l *lane) {
 	join(l.fresh("m"), "nobody", "two", nil)
 	// With another subscription: the group rebalances.
 	third := l.fresh("m")
-	join(third, "", "one", func(r *kmsg.JoinGroupRequest) { r.Protocols[0].Metadata = append(r.Protocols[0].Metadata, 1) })
+	join(third, "", "one", func(r *kmsg.JoinGroupRequest) {
+		r.Protocols[0].Metadata = append(r.Protocols[0].Metadata, 1)
+	})
 	l.do(l.version(15, 4), describeGroups(group))
-	for _, instance := range []string{"", ".", "..", "sl/ash", "sp ace", strings.Repeat("i", 249), strings.Repeat("i", 250), "\u00fc"} {
+	for _, instance := range []string{
+		"", ".", "..", "sl/ash", "sp ace", strings.Repeat("i", 249), strings.Repeat("i", 250), "\u00fc",
+	} {
 		req := joinRequest(l.fresh("g"), "", 0)
 		req.InstanceID = &instance
 		l.do(l.version(11, 5), req)
 	}
 	// Leaving by instance.
-	for _, ids := range [][2]string{{"", "two"}, {"nobody", "one"}, {member(first), "one"}, {"", ""}, {"", "one"}, {"", "one"}} {
+	for _, ids := range [][2]string{
+		{"", "two"}, {"nobody", "one"}, {member(first), "one"}, {"", ""}, {"", "one"}, {"", "one"},
+	} {
 		req := kmsg.NewPtrLeaveGroupRequest()
 		req.Group = group
 		one := kmsg.NewLeaveGroupRequestMember()
@@ -373,7 +392,10 @@ func offsetsPlay(l *lane) {
 		fetch(l.version(9, 5), of(group, []string{topic}, 0))
 	}
 	for _, retention := range []int64{0, 1, -1, -2, 1 << 40} {
-		commit(l.version(8, 2, 4), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 11); r.RetentionTimeMillis = retention })
+		commit(l.version(8, 2, 4), func(r *kmsg.OffsetCommitRequest) {
+			addCommit(r, topic, 0, 11)
+			r.RetentionTimeMillis = retention
+		})
 	}
 	commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 12); addCommit(r, topic, 0, 13) })
 	fetch(l.version(9), of(group, []string{topic, topic}, 0, 0))
@@ -383,13 +405,17 @@ func offsetsPlay(l *lane) {
 		commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 14); r.Generation = g })
 	}
 	commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 14); r.MemberID = "nobody" })
-	commit(l.version(8, 7), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 14); r.InstanceID = ptr("nobody") })
+	commit(l.version(8, 7), func(r *kmsg.OffsetCommitRequest) {
+		addCommit(r, topic, 0, 14)
+		r.InstanceID = ptr("nobody")
+	})
 	for _, name := range []string{"", l.fresh("sp ace"), l.fresh(strings.Repeat("g", 300))} {
 		commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, topic, 0, 14); r.Group = name })
 		fetch(l.version(9), of(name, []string{topic}, 0))
 		fetch(l.version(9, 2), of(name, nil))
 	}
-	fetch(l.version(9, 8), of(group, []string{topic}, 0), of(l.fresh("never-was"), nil), of("", []string{topic}, 1), of(group, nil))
+	fetch(l.version(9, 8), of(group, []string{topic}, 0), of(l.fresh("never-was"), nil), of("", []string{topic}, 1),
+		of(group, nil))
 	fetch(l.version(9, 8))
 	if l.versions[9][1] >= 9 {
 		for _, epoch := range []int32{0, 1, -2} {
@@ -440,7 +466,10 @@ func offsetsPlay(l *lane) {
 
 func coordinatorsPlay(l *lane) {
 	for _, kind := range []int8{0, 1, 2, 3, -1, 127} {
-		for _, key := range []string{"a-group", "", "sp ace", "AAAAAAAAAAAAAAAAAAAAAA:x:0", "group:AAAAAAAAAAAAAAAAAAAAAA:0", strings.Repeat("k", 300)} {
+		for _, key := range []string{
+			"a-group", "", "sp ace", "AAAAAAAAAAAAAAAAAAAAAA:x:0", "group:AAAAAAAAAAAAAAAAAAAAAA:0",
+			strings.Repeat("k", 300),
+		} {
 			req := kmsg.NewPtrFindCoordinatorRequest()
 			req.CoordinatorType, req.CoordinatorKey, req.CoordinatorKeys = kind, key, []string{key}
 			l.do(l.version(10), req)
@@ -469,11 +498,16 @@ func listGroupsPlay(l *lane) {
 	for range 3 {
 		list(l.version(16), nil, nil)
 	}
-	for _, states := range [][]string{{"Empty"}, {"CompletingRebalance"}, {"completingrebalance", "EMPTY"}, {"Nonsense"}, {""}, {"Empty", "Nonsense"}, {"PreparingRebalance", "Dead"}, {"Assigning"}} {
+	for _, states := range [][]string{
+		{"Empty"}, {"CompletingRebalance"}, {"completingrebalance", "EMPTY"}, {"Nonsense"}, {""}, {"Empty", "Nonsense"},
+		{"PreparingRebalance", "Dead"}, {"Assigning"},
+	} {
 		list(l.version(16, 4), states, nil)
 	}
 	l.do(l.version(14), syncRequest(m, true))
-	for _, types := range [][]string{{"classic"}, {"Classic"}, {"consumer"}, {"nonsense"}, {""}, {"classic", "nonsense"}, {"share", "streams"}} {
+	for _, types := range [][]string{
+		{"classic"}, {"Classic"}, {"consumer"}, {"nonsense"}, {""}, {"classic", "nonsense"}, {"share", "streams"},
+	} {
 		list(l.version(16, 5), nil, types)
 		list(l.version(16, 5), []string{"Stable"}, types)
 	}

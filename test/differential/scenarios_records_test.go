@@ -47,7 +47,8 @@ func producePlay(l *lane) {
 		}
 	}
 	for codec := record.None; codec <= record.Zstd; codec++ {
-		l.do(l.version(0, 3), produceRequest(-1, topic, 0, batch(record.BuilderOptions{Codec: codec}, some(20, stamp)...)))
+		l.do(l.version(0, 3), produceRequest(-1, topic, 0,
+			batch(record.BuilderOptions{Codec: codec}, some(20, stamp)...)))
 	}
 	l.do(l.version(1, 10), fetchRequest(fetchAt{topic, 0, 0}))
 	for _, acks := range []int16{-2, 2, 32767, -1, 1} {
@@ -143,11 +144,15 @@ func producePlay(l *lane) {
 	}
 	// Empty records, headers and unusual timestamps.
 	send(batch(plainOptions, rec{stamp: stamp}, rec{stamp: stamp, key: []byte{}, value: []byte{}}))
-	send(batch(plainOptions, rec{stamp: stamp, headers: []record.Header{{Key: []byte("h"), Value: nil}, {Key: []byte(""), Value: []byte{}}}}))
+	send(batch(plainOptions, rec{
+		stamp: stamp, headers: []record.Header{{Key: []byte("h"), Value: nil}, {Key: []byte(""), Value: []byte{}}},
+	}))
 	send(batch(plainOptions, rec{stamp: -1}))
 	send(batch(plainOptions, rec{stamp: 0}))
 	send(batch(plainOptions, rec{stamp: stamp + 5}, rec{stamp: stamp}))
-	send(batch(plainOptions, rec{stamp: time.Now().Add(24*time.Hour).UnixMilli() / 86400000 * 86400000}, rec{stamp: stamp}))
+	send(batch(plainOptions, rec{
+		stamp: time.Now().Add(24*time.Hour).UnixMilli() / 86400000 * 86400000,
+	}, rec{stamp: stamp}))
 	send(batch(plainOptions, rec{stamp: math.MaxInt64 - 10}))
 	send(batch(plainOptions, rec{stamp: stamp, value: make([]byte, 1<<20)}))
 	send(batch(record.BuilderOptions{Codec: record.Gzip}, rec{stamp: stamp, value: make([]byte, 1<<20)}))
@@ -189,7 +194,9 @@ func producePlay(l *lane) {
 	req = produceRequest(-1, wide, 0, plain(1, stamp))
 	req.TransactionID = ptr("nobody")
 	l.do(l.version(0, 3), req)
-	req = produceRequest(-1, wide, 0, batch(record.BuilderOptions{Transactional: true, Producer: &record.Producer{ID: 4000, Epoch: 0, BaseSequence: 0}}, some(2, stamp)...))
+	req = produceRequest(-1, wide, 0, batch(record.BuilderOptions{
+		Transactional: true, Producer: &record.Producer{ID: 4000, Epoch: 0, BaseSequence: 0},
+	}, some(2, stamp)...))
 	l.do(l.version(0, 3), req)
 	req.TransactionID = ptr("nobody")
 	l.do(l.version(0, 3), req)
@@ -199,7 +206,8 @@ func producePlay(l *lane) {
 	req.TimeoutMillis = 0
 	l.do(l.version(0, 3), req)
 	// Compare the resulting logs.
-	l.do(l.version(1, 10), fetchRequest(fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{wide, 2, 0}))
+	l.do(l.version(1, 10), fetchRequest(fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0},
+		fetchAt{wide, 2, 0}))
 }
 
 // produceSettingsPlay produces to topics whose configs validate or rewrite records.
@@ -207,7 +215,8 @@ func produceSettingsPlay(l *lane) {
 	for _, s := range [][]string{
 		{"message.timestamp.type", "LogAppendTime"},
 		{"message.timestamp.type", "LogAppendTime", "compression.type", "gzip"},
-		{"compression.type", "gzip"}, {"compression.type", "snappy"}, {"compression.type", "lz4"}, {"compression.type", "zstd"}, {"compression.type", "uncompressed"},
+		{"compression.type", "gzip"}, {"compression.type", "snappy"}, {"compression.type", "lz4"},
+		{"compression.type", "zstd"}, {"compression.type", "uncompressed"},
 		{"max.message.bytes", "200"},
 		{"cleanup.policy", "compact"},
 		{"message.timestamp.before.max.ms", "1000"},
@@ -219,11 +228,16 @@ func produceSettingsPlay(l *lane) {
 		l.createTopic(topic, 1, s...)
 		now := l.started.UnixMilli()
 		for _, b := range [][]byte{
-			plain(3, stamp), batch(record.BuilderOptions{Codec: record.LZ4}, some(30, stamp)...), batch(record.BuilderOptions{Codec: record.Zstd}, some(3, stamp)...),
-			batchKeyed(3), batch(plainOptions, rec{stamp: now + 600000, key: []byte("k")}, rec{stamp: now - 600000, key: []byte("k")}),
-			batch(plainOptions, rec{stamp: stamp, key: []byte("k"), value: []byte("v")}, rec{stamp: stamp, value: []byte("without key")}),
+			plain(3, stamp), batch(record.BuilderOptions{Codec: record.LZ4}, some(30, stamp)...),
+			batch(record.BuilderOptions{Codec: record.Zstd}, some(3, stamp)...),
+			batchKeyed(3),
+			batch(plainOptions, rec{stamp: now + 600000, key: []byte("k")}, rec{stamp: now - 600000, key: []byte("k")}),
+			batch(plainOptions, rec{stamp: stamp, key: []byte("k"), value: []byte("v")},
+				rec{stamp: stamp, value: []byte("without key")}),
 			batch(plainOptions, rec{stamp: stamp, key: []byte("k"), value: make([]byte, 300)}),
-			batch(record.BuilderOptions{Codec: record.Gzip}, rec{stamp: stamp, key: []byte("k"), value: make([]byte, 300)}),
+			batch(record.BuilderOptions{Codec: record.Gzip}, rec{
+				stamp: stamp, key: []byte("k"), value: make([]byte, 300),
+			}),
 			batch(plainOptions, rec{stamp: -1, key: []byte("k")}),
 			append(plain(1, stamp), plain(1, stamp)...),
 		} {
@@ -252,7 +266,9 @@ func idempotencePlay(l *lane) {
 		return l.do(l.version(22), req)
 	}
 	got := initID(nil)
-	l.keep("producer:"+name, got, func(resp kmsg.Response) int64 { return resp.(*kmsg.InitProducerIDResponse).ProducerID })
+	l.keep("producer:"+name, got, func(resp kmsg.Response) int64 {
+		return resp.(*kmsg.InitProducerIDResponse).ProducerID
+	})
 	id := producer(name)
 	send := func(topic string, id int64, epoch int16, sequence int32, n int) {
 		l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(id, epoch, sequence, n)))
@@ -284,12 +300,16 @@ func idempotencePlay(l *lane) {
 	two := append(idempotent(id, 1, 9, 1), idempotent(id, 1, 10, 1)...)
 	l.do(l.version(0, 3), produceRequest(-1, other, 0, two))
 	wrap := l.fresh("producer")
-	l.keep("producer:"+wrap, initID(nil), func(resp kmsg.Response) int64 { return resp.(*kmsg.InitProducerIDResponse).ProducerID })
+	l.keep("producer:"+wrap, initID(nil), func(resp kmsg.Response) int64 {
+		return resp.(*kmsg.InitProducerIDResponse).ProducerID
+	})
 	send(other, producer(wrap), 0, math.MaxInt32-1, 2)
 	send(other, producer(wrap), 0, 0, 2)
 	send(other, producer(wrap), 0, 2, 1)
 	for codec := record.None; codec <= record.Zstd; codec++ {
-		l.do(l.version(0, 3), produceRequest(-1, other, 0, batch(record.BuilderOptions{Codec: codec, Producer: &record.Producer{ID: producer(wrap), Epoch: 0, BaseSequence: 3 + 2*int32(codec)}}, some(2, stamp)...)))
+		l.do(l.version(0, 3), produceRequest(-1, other, 0, batch(record.BuilderOptions{
+			Codec: codec, Producer: &record.Producer{ID: producer(wrap), Epoch: 0, BaseSequence: 3 + 2*int32(codec)},
+		}, some(2, stamp)...)))
 	}
 	l.do(l.version(1, 10), fetchRequest(fetchAt{topic, 0, 0}, fetchAt{other, 0, 0}))
 	// Epochs of producers without a transactional id.
@@ -357,7 +377,9 @@ func fetchPlay(l *lane) {
 	l.do(l.version(1, 16), elsewhere)
 	// Valid partitions mixed with unknown, invalid and duplicate ones.
 	for range 4 {
-		l.do(l.version(1), fetchRequest(fetchAt{"no-such-topic", 0, 0}, fetchAt{topic, 0, 55}, fetchAt{topic, 1, 0}, fetchAt{topic, -1, 0}, fetchAt{"bad name", 0, 0}, fetchAt{"", 0, 0}, fetchAt{wide, 2, 30}, fetchAt{"__cluster_metadata", 0, 0}))
+		l.do(l.version(1), fetchRequest(fetchAt{"no-such-topic", 0, 0}, fetchAt{topic, 0, 55}, fetchAt{topic, 1, 0},
+			fetchAt{topic, -1, 0}, fetchAt{"bad name", 0, 0}, fetchAt{"", 0, 0}, fetchAt{wide, 2, 30},
+			fetchAt{"__cluster_metadata", 0, 0}))
 		l.do(l.version(1), fetchRequest(fetchAt{topic, 0, 50}, fetchAt{topic, 0, 40}, fetchAt{wide, 0, 30}))
 	}
 	zero := fetchRequest(fetchAt{topic, 0, 50}, fetchAt{wide, 0, 30})
@@ -365,7 +387,8 @@ func fetchPlay(l *lane) {
 	l.do(l.version(1, 13), zero)
 	for _, epochs := range [][2]int32{{0, -1}, {0, 0}, {1, -1}, {-1, 0}, {-1, 5}, {-2, -2}, {math.MaxInt32, 0}} {
 		req := fetchRequest(fetchAt{topic, 0, 60})
-		req.Topics[0].Partitions[0].CurrentLeaderEpoch, req.Topics[0].Partitions[0].LastFetchedEpoch = epochs[0], epochs[1]
+		req.Topics[0].Partitions[0].CurrentLeaderEpoch, req.Topics[0].Partitions[0].LastFetchedEpoch =
+			epochs[0], epochs[1]
 		l.do(l.version(1, 9), req)
 		req.Topics[0].Partitions[0].FetchOffset = 70
 		l.do(l.version(1, 9), req)
@@ -397,7 +420,8 @@ func sessionsPlay(l *lane) {
 		req.ForgottenTopics = append(req.ForgottenTopics, t)
 		l.do(version, req)
 	}
-	got := request(v, 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{"no-such-topic", 0, 0})
+	got := request(v, 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0},
+		fetchAt{"no-such-topic", 0, 0})
 	l.keep("session:"+name, got, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
 	id := session(name)
 	request(v, id, 1)
@@ -423,19 +447,25 @@ func sessionsPlay(l *lane) {
 	request(v, math.MinInt32, -1, fetchAt{topic, 0, 0})
 	request(v, 99999999, 0) // replaces an unknown session
 	other := request(v, id, 0, fetchAt{topic, 0, 0})
-	l.keep("session:"+name+"b", other, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
+	l.keep("session:"+name+"b", other, func(resp kmsg.Response) int64 {
+		return int64(resp.(*kmsg.FetchResponse).SessionID)
+	})
 	request(v, id, 14)
 	request(v, session(name+"b"), 1, fetchAt{topic, 0, 5})
 	request(v, session(name+"b"), -1, fetchAt{topic, 0, 0}) // closes the session
 	request(v, session(name+"b"), 2)
 	// From names to ids, and back.
 	third := request(l.version(1, 7, 12), 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 1, 0})
-	l.keep("session:"+name+"c", third, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
+	l.keep("session:"+name+"c", third, func(resp kmsg.Response) int64 {
+		return int64(resp.(*kmsg.FetchResponse).SessionID)
+	})
 	request(l.version(1, 13), session(name+"c"), 1)
 	request(l.version(1, 13), session(name+"c"), 1, fetchAt{topic, 0, 5})
 	request(l.version(1, 7, 12), session(name+"c"), 2)
 	fourth := request(l.version(1, 13), 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{"never-was", 0, 0})
-	l.keep("session:"+name+"d", fourth, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
+	l.keep("session:"+name+"d", fourth, func(resp kmsg.Response) int64 {
+		return int64(resp.(*kmsg.FetchResponse).SessionID)
+	})
 	request(l.version(1, 13), session(name+"d"), 1)
 	request(l.version(1, 7, 12), session(name+"d"), 2)
 	// Delete a topic during a session.
@@ -443,7 +473,9 @@ func sessionsPlay(l *lane) {
 	l.createTopic(gone, 1)
 	l.do(9, produceRequest(-1, gone, 0, plain(3, stamp)))
 	fifth := request(v, 0, 0, fetchAt{gone, 0, 0}, fetchAt{topic, 0, 0})
-	l.keep("session:"+name+"e", fifth, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
+	l.keep("session:"+name+"e", fifth, func(resp kmsg.Response) int64 {
+		return int64(resp.(*kmsg.FetchResponse).SessionID)
+	})
 	l.finish(l.do(l.version(20), deleteRequest(gone, false)))
 	request(v, session(name+"e"), 1)
 	request(v, session(name+"e"), 2)
@@ -459,14 +491,20 @@ func listOffsetsPlay(l *lane) {
 	l.createTopic(empty, 1)
 	l.createTopic(zipped, 1)
 	l.do(9, produceRequest(-1, topic, 0, plain(10, stamp)))
-	l.do(9, produceRequest(-1, topic, 0, batch(plainOptions, rec{stamp: stamp + 500}, rec{stamp: stamp + 100}, rec{stamp: stamp + 500})))
+	l.do(9, produceRequest(-1, topic, 0,
+		batch(plainOptions, rec{stamp: stamp + 500}, rec{stamp: stamp + 100}, rec{stamp: stamp + 500})))
 	l.do(9, produceRequest(-1, topic, 0, batch(plainOptions, rec{stamp: stamp + 50}, rec{stamp: stamp + 300})))
 	l.do(9, produceRequest(-1, topic, 1, batch(plainOptions, rec{stamp: -1})))
 	l.do(9, produceRequest(-1, stamped, 0, plain(3, stamp)))
 	for codec := record.Gzip; codec <= record.Zstd; codec++ {
-		l.do(9, produceRequest(-1, zipped, 0, batch(record.BuilderOptions{Codec: codec}, some(10, stamp+int64(codec)*100)...)))
+		l.do(9, produceRequest(-1, zipped, 0,
+			batch(record.BuilderOptions{Codec: codec}, some(10, stamp+int64(codec)*100)...)))
 	}
-	stamps := []int64{-1, -2, -3, -4, -5, -6, -7, 0, 1, stamp - 1, stamp, stamp + 5, stamp + 9, stamp + 10, stamp + 50, stamp + 100, stamp + 101, stamp + 205, stamp + 299, stamp + 301, stamp + 409, stamp + 410, stamp + 500, stamp + 501, math.MaxInt64, math.MinInt64}
+	stamps := []int64{
+		-1, -2, -3, -4, -5, -6, -7, 0, 1, stamp - 1, stamp, stamp + 5, stamp + 9, stamp + 10, stamp + 50, stamp + 100,
+		stamp + 101, stamp + 205, stamp + 299, stamp + 301, stamp + 409, stamp + 410, stamp + 500, stamp + 501,
+		math.MaxInt64, math.MinInt64,
+	}
 	for _, at := range stamps {
 		for _, name := range []string{topic, stamped, empty, zipped} {
 			req := offsetsRequest(name, at)
@@ -480,7 +518,9 @@ func listOffsetsPlay(l *lane) {
 	twice.Topics[0].Partitions[1].Partition = 0
 	l.do(l.version(2), twice)
 	twice = offsetsRequest(topic, -1)
-	twice.Topics = append(twice.Topics, offsetsRequest(topic, -2).Topics[0], offsetsRequest("no-such-topic", -1).Topics[0], offsetsRequest("bad name", -1).Topics[0], offsetsRequest("", -1).Topics[0], offsetsRequest(empty, -1).Topics[0])
+	twice.Topics = append(twice.Topics, offsetsRequest(topic, -2).Topics[0],
+		offsetsRequest("no-such-topic", -1).Topics[0], offsetsRequest("bad name", -1).Topics[0],
+		offsetsRequest("", -1).Topics[0], offsetsRequest(empty, -1).Topics[0])
 	l.do(l.version(2), twice)
 	for _, p := range []int32{-1, 3, math.MaxInt32} {
 		req := offsetsRequest(topic, -1)

@@ -35,7 +35,8 @@ func topicsPlay(l *lane) {
 	create(l.version(19), func(req *kmsg.CreateTopicsRequest) {
 		addCreate(req, good, 2, 1)
 		for _, name := range strangeNames {
-			if name != "__consumer_offsets" && name != "__transaction_state" && len(name) < 249 && name != "UPPER" && name != "nobody-made-this" {
+			if name != "__consumer_offsets" && name != "__transaction_state" && len(name) < 249 && name != "UPPER" &&
+				name != "nobody-made-this" {
 				addCreate(req, name, 1, 1)
 			}
 		}
@@ -78,14 +79,26 @@ func topicsPlay(l *lane) {
 	})
 	// Settings.
 	for _, s := range [][]string{
-		{"retention.ms", "-1"}, {"retention.ms", "-2"}, {"retention.ms", ""}, {"retention.ms", "1e3"}, {"retention.ms", " 7 "}, {"retention.ms", "99999999999999999999"},
-		{"cleanup.policy", "compact,delete"}, {"cleanup.policy", "delete,"}, {"cleanup.policy", "both"}, {"cleanup.policy", ""}, {"cleanup.policy", "delete, compact"},
-		{"compression.type", "zstd"}, {"compression.type", "uncompressed"}, {"compression.type", "none"}, {"compression.type", "ZSTD"},
-		{"min.insync.replicas", "0"}, {"min.insync.replicas", "2"}, {"segment.bytes", "13"}, {"segment.bytes", "1048576"}, {"segment.bytes", "2147483648"},
-		{"no.such.setting", "1"}, {"unclean.leader.election.enable", "TRUE"}, {"unclean.leader.election.enable", "yes"}, {"min.cleanable.dirty.ratio", "1.5"}, {"min.cleanable.dirty.ratio", "0.25"},
-		{"message.timestamp.type", "LogAppendTime"}, {"message.timestamp.type", "logappendtime"}, {"message.format.version", "2.0"}, {"local.retention.ms", "-2"},
-		{"leader.replication.throttled.replicas", "*"}, {"leader.replication.throttled.replicas", "0:1"}, {"leader.replication.throttled.replicas", "x"}, {"remote.storage.enable", "true"},
-		{"retention.ms", "5", "retention.ms", "6"}, {"retention.bytes", "-1", "segment.ms", "0"}, {"max.compaction.lag.ms", "1", "min.compaction.lag.ms", "2"}, {"compression.gzip.level", "10"}, {"compression.lz4.level", "17"}, {"compression.zstd.level", "23"}, {"index.interval.bytes", "-1"}, {"flush.ms", "-1"}, {"flush.messages", "0"}, {"preallocate", "true"}, {"message.timestamp.before.max.ms", "-1"}, {"file.delete.delay.ms", "0"}, {"max.message.bytes", "-1"}, {"delete.retention.ms", "-1"}, {"segment.jitter.ms", "5", "segment.ms", "4"}, {"segment.index.bytes", "3"},
+		{"retention.ms", "-1"}, {"retention.ms", "-2"}, {"retention.ms", ""}, {"retention.ms", "1e3"},
+		{"retention.ms", " 7 "}, {"retention.ms", "99999999999999999999"},
+		{"cleanup.policy", "compact,delete"}, {"cleanup.policy", "delete,"}, {"cleanup.policy", "both"},
+		{"cleanup.policy", ""}, {"cleanup.policy", "delete, compact"},
+		{"compression.type", "zstd"}, {"compression.type", "uncompressed"}, {"compression.type", "none"},
+		{"compression.type", "ZSTD"},
+		{"min.insync.replicas", "0"}, {"min.insync.replicas", "2"}, {"segment.bytes", "13"},
+		{"segment.bytes", "1048576"}, {"segment.bytes", "2147483648"},
+		{"no.such.setting", "1"}, {"unclean.leader.election.enable", "TRUE"}, {"unclean.leader.election.enable", "yes"},
+		{"min.cleanable.dirty.ratio", "1.5"}, {"min.cleanable.dirty.ratio", "0.25"},
+		{"message.timestamp.type", "LogAppendTime"}, {"message.timestamp.type", "logappendtime"},
+		{"message.format.version", "2.0"}, {"local.retention.ms", "-2"},
+		{"leader.replication.throttled.replicas", "*"}, {"leader.replication.throttled.replicas", "0:1"},
+		{"leader.replication.throttled.replicas", "x"}, {"remote.storage.enable", "true"},
+		{"retention.ms", "5", "retention.ms", "6"}, {"retention.bytes", "-1", "segment.ms", "0"},
+		{"max.compaction.lag.ms", "1", "min.compaction.lag.ms", "2"}, {"compression.gzip.level", "10"},
+		{"compression.lz4.level", "17"}, {"compression.zstd.level", "23"}, {"index.interval.bytes", "-1"},
+		{"flush.ms", "-1"}, {"flush.messages", "0"}, {"preallocate", "true"}, {"message.timestamp.before.max.ms", "-1"},
+		{"file.delete.delay.ms", "0"}, {"max.message.bytes", "-1"}, {"delete.retention.ms", "-1"},
+		{"segment.jitter.ms", "5", "segment.ms", "4"}, {"segment.index.bytes", "3"},
 	} {
 		if l.chance(50) {
 			create(l.version(19), func(req *kmsg.CreateTopicsRequest) {
@@ -314,11 +327,16 @@ func configsPlay(l *lane) {
 	for _, r := range []struct {
 		kind kmsg.ConfigResourceType
 		name string
-	}{{kmsg.ConfigResourceTypeTopic, "missing"}, {kmsg.ConfigResourceTypeTopic, ""}, {kmsg.ConfigResourceTypeTopic, "bad name"}, {0, topic}, {3, topic}, {99, topic}, {-1, topic}, {16, ""}, {16, "nobody"}, {32, "a-group"}, {32, ""}} {
+	}{
+		{kmsg.ConfigResourceTypeTopic, "missing"}, {kmsg.ConfigResourceTypeTopic, ""},
+		{kmsg.ConfigResourceTypeTopic, "bad name"}, {0, topic}, {3, topic}, {99, topic}, {-1, topic}, {16, ""},
+		{16, "nobody"}, {32, "a-group"}, {32, ""},
+	} {
 		l.do(l.version(32), describeConfigs(r.kind, r.name))
 	}
 	twice := describeConfigs(kmsg.ConfigResourceTypeTopic, topic)
-	twice.Resources = append(twice.Resources, describeConfigs(kmsg.ConfigResourceTypeTopic, "missing").Resources[0], describeConfigs(kmsg.ConfigResourceTypeTopic, other, "retention.ms").Resources[0], twice.Resources[0])
+	twice.Resources = append(twice.Resources, describeConfigs(kmsg.ConfigResourceTypeTopic, "missing").Resources[0],
+		describeConfigs(kmsg.ConfigResourceTypeTopic, other, "retention.ms").Resources[0], twice.Resources[0])
 	l.do(l.version(32), twice)
 	l.do(l.version(32), kmsg.NewPtrDescribeConfigsRequest())
 
@@ -389,14 +407,20 @@ func configsPlay(l *lane) {
 	l.do(l.version(32), twice)
 	// Groups and client metrics.
 	group, metrics := l.fresh("group"), l.fresh("metrics")
-	for _, s := range [][2]string{{"consumer.session.timeout.ms", "50000"}, {"consumer.session.timeout.ms", "1"}, {"consumer.heartbeat.interval.ms", "6000"}, {"no.such", "1"}, {"share.auto.offset.reset", "earliest"}} {
+	for _, s := range [][2]string{
+		{"consumer.session.timeout.ms", "50000"}, {"consumer.session.timeout.ms", "1"},
+		{"consumer.heartbeat.interval.ms", "6000"}, {"no.such", "1"}, {"share.auto.offset.reset", "earliest"},
+	} {
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		req.ValidateOnly = s[0] == "share.auto.offset.reset" // Stele rejects it; the stored settings must stay equal
 		addAlter(req, kmsg.ConfigResourceType(32), group, 0, s[0], ptr(s[1]))
 		l.do(l.version(44), req)
 	}
 	l.do(l.version(32), describeConfigs(32, group))
-	for _, s := range [][2]string{{"interval.ms", "50000"}, {"interval.ms", "1"}, {"metrics", "org.apache.kafka.producer."}, {"match", "client_id=a"}, {"match", "nonsense"}, {"no.such", "1"}} {
+	for _, s := range [][2]string{
+		{"interval.ms", "50000"}, {"interval.ms", "1"}, {"metrics", "org.apache.kafka.producer."},
+		{"match", "client_id=a"}, {"match", "nonsense"}, {"no.such", "1"},
+	} {
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		addAlter(req, kmsg.ConfigResourceType(16), metrics, 0, s[0], ptr(s[1]))
 		l.do(l.version(44), req)
@@ -479,7 +503,9 @@ func brokerConfigsPlay(l *lane) {
 	whole := kmsg.NewPtrAlterConfigsRequest()
 	r := kmsg.NewAlterConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeBroker, "1"
-	r.Configs = append(r.Configs, kmsg.AlterConfigsRequestResourceConfig{Name: "log.segment.bytes", Value: ptr("1048579")})
+	r.Configs = append(r.Configs, kmsg.AlterConfigsRequestResourceConfig{
+		Name: "log.segment.bytes", Value: ptr("1048579"),
+	})
 	whole.Resources = append(whole.Resources, r)
 	l.do(l.version(33), whole)
 	describe(l.version(32), "1", true, false, "log.segment.bytes")

@@ -27,7 +27,8 @@ func init() {
 		}
 		req := markersRequest(markers...)
 		for i := range req.Markers {
-			req.Markers[i].CoordinatorEpoch, req.Markers[i].TransactionVersion = int32(l.rng.IntN(3)), int8(l.rng.IntN(3))
+			req.Markers[i].CoordinatorEpoch, req.Markers[i].TransactionVersion =
+				int32(l.rng.IntN(3)), int8(l.rng.IntN(3))
 		}
 		return req
 	}
@@ -89,11 +90,16 @@ func markersPlay(l *lane) {
 		l.do(l.version(61), describeProducers(topic, 0))
 	}
 	// Start with an unknown producer, then use older, equal and newer producer and coordinator epochs.
-	for _, at := range [][2]int32{{3, 5}, {3, 5}, {3, 4}, {2, 5}, {2, 6}, {4, 5}, {4, 6}, {3, 7}, {math.MaxInt16, 7}, {math.MaxInt16, 7}, {0, 8}} {
+	for _, at := range [][2]int32{
+		{3, 5}, {3, 5}, {3, 4}, {2, 5}, {2, 6}, {4, 5}, {4, 6}, {3, 7}, {math.MaxInt16, 7}, {math.MaxInt16, 7}, {0, 8},
+	} {
 		end(int16(at[0]), at[1], 0)
 	}
 	id = l.anybody()
-	for _, at := range [][3]int32{{3, 0, 2}, {3, 0, 2}, {3, 1, 1}, {2, 1, 2}, {4, 0, 2}, {4, 1, 2}, {4, 1, 3}, {5, 1, -1}, {5, -1, 0}, {6, math.MaxInt32, 2}} {
+	for _, at := range [][3]int32{
+		{3, 0, 2}, {3, 0, 2}, {3, 1, 1}, {2, 1, 2}, {4, 0, 2}, {4, 1, 2}, {4, 1, 3}, {5, 1, -1}, {5, -1, 0},
+		{6, math.MaxInt32, 2},
+	} {
 		end(int16(at[0]), at[1], int8(at[2]))
 	}
 	// For a known producer, an older epoch is rejected, an equal one keeps the sequence, and a newer one resets it.
@@ -123,7 +129,8 @@ func markersPlay(l *lane) {
 	addMarked(&several, "no such topic", 0)
 	addMarked(&several, "", 0)
 	addMarked(&several, "__cluster_metadata", 0)
-	l.do(l.version(27), markersRequest(several, markerOf(l.anybody(), 0, false, wide, 1), markerOf(several.ProducerID, 0, true, wide, 2, 7)))
+	l.do(l.version(27), markersRequest(several, markerOf(l.anybody(), 0, false, wide, 1),
+		markerOf(several.ProducerID, 0, true, wide, 2, 7)))
 	l.do(l.version(27), markersRequest())
 	l.do(l.version(27), markersRequest(markerOf(l.anybody(), 0, true, wide)))
 	l.do(l.version(27), markersRequest(markerOf(-1, 0, true, wide, 0)))
@@ -131,9 +138,12 @@ func markersPlay(l *lane) {
 	l.do(l.version(61), describeProducers(wide, 0, 1, 2))
 	apart := l.fresh("apart") // an invalid marker makes the logs differ
 	l.createTopic(apart, 1)
-	l.do(l.version(27), markersRequest(markerOf(l.anybody(), -1, true, apart, 0), markerOf(l.anybody(), 0, true, apart, 0)))
+	l.do(l.version(27), markersRequest(markerOf(l.anybody(), -1, true, apart, 0),
+		markerOf(l.anybody(), 0, true, apart, 0)))
 	// Compressed, LogAppendTime and compacted topics.
-	for _, settings := range [][]string{{"compression.type", "gzip"}, {"message.timestamp.type", "LogAppendTime"}, {"cleanup.policy", "compact"}} {
+	for _, settings := range [][]string{
+		{"compression.type", "gzip"}, {"message.timestamp.type", "LogAppendTime"}, {"cleanup.policy", "compact"},
+	} {
 		other := l.fresh("other")
 		l.createTopic(other, 1, settings...)
 		l.do(l.version(27), markersRequest(markerOf(l.anybody(), 0, true, other, 0)))
@@ -150,7 +160,9 @@ func producersPlay(l *lane) {
 	name := l.fresh("id")
 	ids := kmsg.NewPtrInitProducerIDRequest()
 	ids.TransactionTimeoutMillis = 60000
-	l.keep("producer:"+name, l.do(l.version(22), ids), func(resp kmsg.Response) int64 { return resp.(*kmsg.InitProducerIDResponse).ProducerID })
+	l.keep("producer:"+name, l.do(l.version(22), ids), func(resp kmsg.Response) int64 {
+		return resp.(*kmsg.InitProducerIDResponse).ProducerID
+	})
 	for sequence := range int32(7) {
 		l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(producer(name), 0, sequence, 1)))
 		if sequence%3 == 0 {
@@ -159,13 +171,17 @@ func producersPlay(l *lane) {
 	}
 	l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(producer(name), 3, 0, 4)))
 	l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(l.anybody(), 2, 5, 1)))
-	l.do(l.version(0, 3), produceRequest(-1, topic, 0, batch(record.BuilderOptions{Producer: &record.Producer{ID: l.anybody(), Epoch: 0, BaseSequence: math.MaxInt32}}, some(2, stamp)...)))
+	l.do(l.version(0, 3), produceRequest(-1, topic, 0, batch(record.BuilderOptions{
+		Producer: &record.Producer{ID: l.anybody(), Epoch: 0, BaseSequence: math.MaxInt32},
+	}, some(2, stamp)...)))
 	l.do(l.version(0, 3), produceRequest(-1, topic, 0, plain(2, stamp)))
 	describe()
 	l.do(l.version(61), describeProducers(wide, 0, 1, 2, 3, -1, math.MaxInt32))
 	l.do(l.version(61), describeProducers(topic))
 	l.do(l.version(61), kmsg.NewPtrDescribeProducersRequest())
-	for _, odd := range []string{"", "no such topic", "..", l.fresh("nowhere"), "__consumer_offsets", "__cluster_metadata"} {
+	for _, odd := range []string{
+		"", "no such topic", "..", l.fresh("nowhere"), "__consumer_offsets", "__cluster_metadata",
+	} {
 		req := describeProducers(odd, 0, 1)
 		req.Topics = append(req.Topics, describeProducers(topic, 0).Topics...)
 		l.do(l.version(61), req)

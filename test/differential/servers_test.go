@@ -69,7 +69,8 @@ func startStele(ctx context.Context, t *testing.T, path string) string {
 	logPath := filepath.Join(os.TempDir(), "stele-differential-server.log")
 	_ = os.Remove(logPath) // the log of the previous run
 	cmd := exec.Command(path, args...)
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "STELE_") }) // read as settings
+	// read as settings
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "STELE_") })
 	process, err := harness.StartProcess(cmd, logPath)
 	if err != nil {
 		t.Fatal(err)

@@ -134,7 +134,10 @@ func classify(b []byte, err error, key, version int16, correlation int32) outcom
 		return outcome{fate: closed, why: err}
 	}
 	if len(b) >= 4 && int32(binary.BigEndian.Uint32(b)) != correlation {
-		return outcome{fate: unreadable, frame: b, why: fmt.Errorf("answer to %d, not to %d", binary.BigEndian.Uint32(b), correlation)}
+		return outcome{
+			fate: unreadable, frame: b,
+			why: fmt.Errorf("answer to %d, not to %d", binary.BigEndian.Uint32(b), correlation),
+		}
 	}
 	return decode(b, key, version)
 }
@@ -167,7 +170,9 @@ func decode(b []byte, key, version int16) (o outcome) {
 }
 
 // exchange sends a request and waits for the response.
-func (s *side) exchange(connection string, req kmsg.Request, version int16, client *string, wait time.Duration) (o outcome) {
+func (s *side) exchange(
+	connection string, req kmsg.Request, version int16, client *string, wait time.Duration,
+) (o outcome) {
 	if s.tape != nil {
 		name := label(s.lane, connection, frame(req, version, 0, client))
 		if s.replayed() {
@@ -230,8 +235,12 @@ func (s *side) raw(connection string, b []byte, key, version int16, correlation 
 	}
 	got := classify(first, err, key, version, correlation)
 	if got.fate == answered || got.fate == unreadable {
-		if second, err := c.readFrame(responseTimeout); err != nil || len(second) < 4 || int32(binary.BigEndian.Uint32(second)) != probeID {
-			return outcome{fate: fate("answered, and then the connection did not work"), resp: got.resp, frame: got.frame, why: err}
+		if second, err := c.readFrame(responseTimeout); err != nil || len(second) < 4 ||
+			int32(binary.BigEndian.Uint32(second)) != probeID {
+			return outcome{
+				fate: fate("answered, and then the connection did not work"), resp: got.resp, frame: got.frame,
+				why: err,
+			}
 		}
 	}
 	return got

@@ -36,7 +36,8 @@ func TestDumpIsKafkas(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command(harness.MustBinary(t), append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
+	out, err := exec.Command(harness.MustBinary(t),
+		append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -56,7 +57,9 @@ func TestDumpIsKafkas(t *testing.T) {
 		}
 		entries[filepath.Ext(file)] += n
 	}
-	for kind, least := range map[string]int{".log": 300, ".index": 10, ".timeindex": 10, ".txnindex": 2, ".snapshot": 3, ".checkpoint": 50} {
+	for kind, least := range map[string]int{
+		".log": 300, ".index": 10, ".timeindex": 10, ".txnindex": 2, ".snapshot": 3, ".checkpoint": 50,
+	} {
 		if entries[kind] < least {
 			t.Errorf("%d entries of %s files were compared", entries[kind], kind)
 		}

@@ -80,7 +80,10 @@ func observe(t *testing.T, n *node, topics ...string) state {
 	for _, topic := range topics {
 		startAt, _ := starts.Lookup(topic, 0)
 		endAt, _ := ends.Lookup(topic, 0)
-		got := topicState{ID: meta.Topics[topic].ID.String(), LogStart: startAt.Offset, End: endAt.Offset, Configs: map[string]string{}}
+		got := topicState{
+			ID: meta.Topics[topic].ID.String(), LogStart: startAt.Offset, End: endAt.Offset,
+			Configs: map[string]string{},
+		}
 		for _, resource := range configs {
 			for _, entry := range resource.Configs {
 				if resource.Name == topic && entry.Source.String() == "DYNAMIC_TOPIC_CONFIG" {
@@ -112,7 +115,10 @@ func read(ctx context.Context, t *testing.T, n *node, topic string, from, end in
 			t.Fatal(err)
 		}
 		fetches.EachRecord(func(r *kgo.Record) {
-			got := rec{Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: text(r.Key), Value: text(r.Value)}
+			got := rec{
+				Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: text(r.Key),
+				Value: text(r.Value),
+			}
 			for _, h := range r.Headers {
 				if got.Headers == nil {
 					got.Headers = map[string]string{}
@@ -177,7 +183,8 @@ func TestEveryVersionOpens(t *testing.T) {
 			}
 			for _, topic := range topics {
 				end := expected.Topics[topic].End
-				results := n.client(t).ProduceSync(t.Context(), &kgo.Record{Topic: topic, Value: []byte("from a later version")})
+				results := n.client(t).ProduceSync(t.Context(),
+					&kgo.Record{Topic: topic, Value: []byte("from a later version")})
 				if r, err := results.First(); err != nil || r.Offset != end {
 					t.Errorf("%s: an append came to %v, not %d: %v", topic, r, end, err)
 				}
@@ -224,8 +231,9 @@ func TestWrite(t *testing.T) {
 		client := n.client(t, kgo.ProducerBatchCompression(codec), kgo.UnknownTopicRetries(-1))
 		var records []*kgo.Record
 		for i, value := range values {
-			r := &kgo.Record{Topic: topic, Key: []byte(value[:1]), Value: []byte(strings.Repeat(value, 10)), Timestamp: at.Add(time.Duration(i) * time.Millisecond),
-				Headers: []kgo.RecordHeader{{Key: "version", Value: []byte(*update)}}}
+			r := &kgo.Record{Topic: topic, Key: []byte(value[:1]), Value: []byte(strings.Repeat(value, 10)),
+				Timestamp: at.Add(time.Duration(i) * time.Millisecond),
+				Headers:   []kgo.RecordHeader{{Key: "version", Value: []byte(*update)}}}
 			if value == "-" {
 				r.Value = nil
 			}
@@ -235,7 +243,10 @@ func TestWrite(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
+	codecs := []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	}
 	for i, codec := range codecs {
 		write(n, "codecs", first.Add(time.Duration(i)*time.Minute), codec, "one ", "two ", "-")
 	}
@@ -277,7 +288,8 @@ func TestWrite(t *testing.T) {
 	snapshotsThere, _ := filepath.Glob(filepath.Join(dir, "__cluster_metadata-0", "*[1-9]*-*.checkpoint"))
 	segments, _ := filepath.Glob(filepath.Join(dir, "rolled-0", "*.log"))
 	if len(snapshotsThere) == 0 || len(segments) < 3 || s.Topics["rolled"].LogStart != 5 {
-		t.Fatalf("%d snapshots, %d segments, log start %d: this is not what should be kept", len(snapshotsThere), len(segments), s.Topics["rolled"].LogStart)
+		t.Fatalf("%d snapshots, %d segments, log start %d: this is not what should be kept", len(snapshotsThere),
+			len(segments), s.Topics["rolled"].LogStart)
 	}
 	os.Remove(filepath.Join(dir, ".lock"))
 	if err := os.CopyFS(filepath.Join(target, "data"), os.DirFS(dir)); err != nil {

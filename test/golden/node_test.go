@@ -6,7 +6,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it a result from before a change of the node is taken from the cache
+	// what is built and run: without it a result from before a change of the node is taken from the cache
+	_ "github.com/stelelog/stele/internal/cli"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -47,7 +48,9 @@ func (n *node) stop(t *testing.T) {
 
 func (n *node) client(t *testing.T, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	client, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(n.addr), kgo.MetadataMinAge(20 * time.Millisecond)}, options...)...)
+	client, err := kgo.NewClient(append([]kgo.Opt{
+		kgo.SeedBrokers(n.addr), kgo.MetadataMinAge(20 * time.Millisecond),
+	}, options...)...)
 	if err != nil {
 		t.Fatal(err)
 	}

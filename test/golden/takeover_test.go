@@ -67,15 +67,18 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 			t.Fatal(err)
 		}
 		same(t, want, got)
-		if commits, err := kafka.Commits(t.Context(), n.addr, kafka.Consumer); err != nil || !reflect.DeepEqual(commits, known.Consumer) {
+		if commits, err := kafka.Commits(t.Context(), n.addr, kafka.Consumer); err != nil ||
+			!reflect.DeepEqual(commits, known.Consumer) {
 			t.Errorf("commits of group %s: %v instead of %v: %v", kafka.Consumer, commits, known.Consumer, err)
 		}
 		cl := n.client(t)
 		p := known.Producer
-		if base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.LastBase, "first", "second"); err != nil || base != p.LastOffset {
+		if base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.LastBase, "first", "second"); err != nil ||
+			base != p.LastOffset {
 			t.Errorf("the retry of the last batch came to offset %d instead of %d: %v", base, p.LastOffset, err)
 		}
-		if _, err := kafka.Send(t.Context(), cl, "idempotent", p, p.Next+7, "later"); err != kerr.OutOfOrderSequenceNumber {
+		if _, err := kafka.Send(t.Context(), cl, "idempotent", p, p.Next+7,
+			"later"); err != kerr.OutOfOrderSequenceNumber {
 			t.Errorf("a sequence beyond the next: %v", err)
 		}
 		base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.Next, "third", "fourth")
@@ -101,11 +104,15 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 	if err != nil || len(snapshots) < 2 {
 		t.Fatal(snapshots, err)
 	}
-	out, err := exec.Command(harness.MustBinary(t), "log", "dump", "--records", snapshots[len(snapshots)-1]).CombinedOutput()
+	out, err := exec.Command(harness.MustBinary(t), "log", "dump", "--records",
+		snapshots[len(snapshots)-1]).CombinedOutput()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, word := range []string{"AccessControlEntryRecord", "UserScramCredentialRecord", "ClientQuotaRecord", `"Name":"group.version","FeatureLevel":1`, `"Name":"transaction.version","FeatureLevel":2`, "NextProducerID"} {
+	for _, word := range []string{
+		"AccessControlEntryRecord", "UserScramCredentialRecord", "ClientQuotaRecord",
+		`"Name":"group.version","FeatureLevel":1`, `"Name":"transaction.version","FeatureLevel":2`, "NextProducerID",
+	} {
 		if !strings.Contains(string(out), word) {
 			t.Errorf("no %s in a snapshot that was taken later:\n%s", word, out)
 		}
@@ -121,7 +128,8 @@ func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, ".kafka_cleanshutdown")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "recovery-point-offset-checkpoint"), []byte("0\n0\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "recovery-point-offset-checkpoint"), []byte("0\n0\n"),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, log := range []string{"codecs-0", "transactions-0", "__consumer_offsets-0", "__cluster_metadata-0"} {
@@ -134,7 +142,10 @@ func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, gone := range []string{"idempotent-0/00000000000000000006.snapshot", "rolled-0/00000000000000000005.index", "codecs-1/leader-epoch-checkpoint", "transactions-0/00000000000000000000.txnindex"} {
+	for _, gone := range []string{
+		"idempotent-0/00000000000000000006.snapshot", "rolled-0/00000000000000000005.index",
+		"codecs-1/leader-epoch-checkpoint", "transactions-0/00000000000000000000.txnindex",
+	} {
 		if err := os.Remove(filepath.Join(dir, gone)); err != nil && !os.IsNotExist(err) {
 			t.Fatal(err)
 		}
@@ -147,10 +158,12 @@ func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 	same(t, known.State, got)
 	p := known.Producer
 	cl := n.client(t)
-	if base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.LastBase, "first", "second"); err != nil || base != p.LastOffset {
+	if base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.LastBase, "first", "second"); err != nil ||
+		base != p.LastOffset {
 		t.Errorf("the retry of the last batch came to offset %d instead of %d: %v", base, p.LastOffset, err)
 	}
-	if base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.Next, "third", "fourth"); err != nil || base != p.LastOffset+2 {
+	if base, err := kafka.Send(t.Context(), cl, "idempotent", p, p.Next, "third", "fourth"); err != nil ||
+		base != p.LastOffset+2 {
 		t.Errorf("the next batch came to offset %d instead of %d: %v", base, p.LastOffset+2, err)
 	}
 	n.stop(t)
@@ -169,7 +182,8 @@ func same(t *testing.T, want, got kafka.State) {
 		name      string
 		want, got any
 	}{
-		{"groups", want.Groups, got.Groups}, {"broker settings", want.BrokerConfigs, got.BrokerConfigs}, {"features", want.Features, got.Features}, {"sizes", want.LogDirs, got.LogDirs},
+		{"groups", want.Groups, got.Groups}, {"broker settings", want.BrokerConfigs, got.BrokerConfigs},
+		{"features", want.Features, got.Features}, {"sizes", want.LogDirs, got.LogDirs},
 	} {
 		if !reflect.DeepEqual(part.want, part.got) {
 			t.Errorf("%s:\n%s\ninstead of\n%s", part.name, pretty(part.got), pretty(part.want))
@@ -281,8 +295,10 @@ func TestTakeoverRejectsUnsupportedState(t *testing.T) {
 		t.Fatal(err)
 	}
 	rejectedAs(t, "broker", dir, "share group sharers has 1 members")
-	rejected(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members", "partition codecs-1 has no directory")
-	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set", "http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
+	rejected(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members",
+		"partition codecs-1 has no directory")
+	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set",
+		"http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
 		t.Errorf("a member that left is in the way:\n%s", out)
 	}
 	// Without a metadata log the partitions cannot be identified.
@@ -324,7 +340,8 @@ func TestTakeoverRecordsSurviveCompaction(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := exec.Command(harness.MustBinary(t), append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
+		out, err := exec.Command(harness.MustBinary(t),
+			append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -337,7 +354,8 @@ func TestTakeoverRecordsSurviveCompaction(t *testing.T) {
 				t.Fatal(err)
 			}
 			if entry.Kind == "record" && entry.Payload.Key != nil {
-				found[entry.Type+string(entry.Payload.Key)] = string(entry.Payload.Value) + string(entry.Payload.Undecoded)
+				found[entry.Type+string(entry.Payload.Key)] = string(entry.Payload.Value) +
+					string(entry.Payload.Undecoded)
 			}
 		}
 		return found
@@ -354,7 +372,9 @@ func TestTakeoverRecordsSurviveCompaction(t *testing.T) {
 	admin := kadm.NewClient(n.client(t))
 	roll, dirty := "1", "0.0"
 	for _, topic := range topics[:1] {
-		resp, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "segment.ms", Value: &roll}, {Name: "min.cleanable.dirty.ratio", Value: &dirty}}, topic)
+		resp, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{
+			{Name: "segment.ms", Value: &roll}, {Name: "min.cleanable.dirty.ratio", Value: &dirty},
+		}, topic)
 		if err != nil || resp[0].Err != nil {
 			t.Fatal(err, resp)
 		}

@@ -97,7 +97,9 @@ func (s *suite) admin(t *testing.T, c client) {
 	}{
 		{"create-topic", func(ctx context.Context, topic, _ string) error {
 			topic += "-made"
-			r := adminRequest{Do: "create-topic", Topic: topic, Partitions: 3, Configs: map[string]string{"retention.ms": "123456"}}
+			r := adminRequest{
+				Do: "create-topic", Topic: topic, Partitions: 3, Configs: map[string]string{"retention.ms": "123456"},
+			}
 			if _, err := ask(ctx, r); err != nil {
 				return err
 			}
@@ -136,25 +138,33 @@ func (s *suite) admin(t *testing.T, c client) {
 		}},
 		{"alter-configs", func(ctx context.Context, topic, _ string) error {
 			// AlterConfigs replaces all configs: omitted ones revert to their defaults.
-			_, err := ask(ctx, adminRequest{Do: "alter-configs", Topic: topic, Configs: map[string]string{"segment.bytes": "2000000"}})
+			_, err := ask(ctx, adminRequest{
+				Do: "alter-configs", Topic: topic, Configs: map[string]string{"segment.bytes": "2000000"},
+			})
 			if err != nil {
 				return err
 			}
-			return errors.Join(config(ctx, topic, "segment.bytes", "2000000"), config(ctx, topic, "retention.ms", "604800000"))
+			return errors.Join(config(ctx, topic, "segment.bytes", "2000000"),
+				config(ctx, topic, "retention.ms", "604800000"))
 		}},
 		{"incremental-configs", func(ctx context.Context, topic, _ string) error {
-			_, err := ask(ctx, adminRequest{Do: "incremental-configs", Topic: topic, Configs: map[string]string{"segment.bytes": "2000000"}})
+			_, err := ask(ctx, adminRequest{
+				Do: "incremental-configs", Topic: topic, Configs: map[string]string{"segment.bytes": "2000000"},
+			})
 			if err != nil {
 				return err
 			}
-			return errors.Join(config(ctx, topic, "segment.bytes", "2000000"), config(ctx, topic, "retention.ms", "7654321"))
+			return errors.Join(config(ctx, topic, "segment.bytes", "2000000"),
+				config(ctx, topic, "retention.ms", "7654321"))
 		}},
 		{"list-offsets", func(ctx context.Context, topic, _ string) error {
 			a, err := ask(ctx, adminRequest{Do: "list-offsets", Topic: topic, Partition: 1})
 			return errors.Join(err, expect("the end", a.Offset, 10))
 		}},
 		{"delete-records", func(ctx context.Context, topic, _ string) error {
-			if _, err := ask(ctx, adminRequest{Do: "delete-records", Topic: topic, Partition: 1, Offset: 4}); err != nil {
+			if _, err := ask(ctx, adminRequest{
+				Do: "delete-records", Topic: topic, Partition: 1, Offset: 4,
+			}); err != nil {
 				return err
 			}
 			list, err := adm.ListStartOffsets(ctx, topic)
@@ -186,7 +196,9 @@ func (s *suite) admin(t *testing.T, c client) {
 			if err := offsets(ctx, group, topic); err != nil {
 				return err
 			}
-			_, err := ask(ctx, adminRequest{Do: "set-group-offset", Group: group, Topic: topic, Partition: 1, Offset: 7})
+			_, err := ask(ctx, adminRequest{
+				Do: "set-group-offset", Group: group, Topic: topic, Partition: 1, Offset: 7,
+			})
 			if err != nil {
 				return err
 			}
@@ -197,7 +209,9 @@ func (s *suite) admin(t *testing.T, c client) {
 			if err := offsets(ctx, group, topic); err != nil {
 				return err
 			}
-			if _, err := ask(ctx, adminRequest{Do: "delete-group-offset", Group: group, Topic: topic, Partition: 1}); err != nil {
+			if _, err := ask(ctx, adminRequest{
+				Do: "delete-group-offset", Group: group, Topic: topic, Partition: 1,
+			}); err != nil {
 				return err
 			}
 			left, err := adm.FetchOffsets(ctx, group)
@@ -247,7 +261,8 @@ func (s *suite) admin(t *testing.T, c client) {
 				return errCannot
 			}
 			topic, group := "admin-"+row.do+"-"+c.name(), "admin-"+row.do+"-"+c.name()
-			if err := createTopic(ctx, s.target.Addr(), topic, 2, map[string]string{"retention.ms": "7654321"}); err != nil {
+			if err := createTopic(ctx, s.target.Addr(), topic, 2,
+				map[string]string{"retention.ms": "7654321"}); err != nil {
 				return err
 			}
 			var records []record

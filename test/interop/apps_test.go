@@ -32,7 +32,8 @@ func appClasses(folder string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return reference.Programs(context.Background(), filepath.Join("apps", folder, "pom.xml"), filepath.Join(scratch, "classes-"+folder), programs...)
+	return reference.Programs(context.Background(), filepath.Join("apps", folder, "pom.xml"),
+		filepath.Join(scratch, "classes-"+folder), programs...)
 }
 
 func appEnv(folder string) ([]string, error) {
@@ -170,9 +171,12 @@ func TestStreams(t *testing.T) {
 			if line[0] != "#" {
 				loud[strings.ToUpper(text)]++
 			}
-			records = append(records, record{Partition: int32(i % 3), Key: fmt.Appendf(nil, "%d", i), Value: []byte(text)})
+			records = append(records, record{
+				Partition: int32(i % 3), Key: fmt.Appendf(nil, "%d", i), Value: []byte(text),
+			})
 		}
-		if err := (franz{target.Addr()}).produce(ctx, batch{topic: "lines", codec: "lz4", records: records}); err != nil {
+		if err := (franz{target.Addr()}).produce(ctx,
+			batch{topic: "lines", codec: "lz4", records: records}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -194,7 +198,8 @@ func TestStreams(t *testing.T) {
 				}
 			}
 			if wrong > 0 || len(got) != len(want) {
-				return mismatch(fmt.Sprintf("%d entries instead of %d, %d of them wrong: %s", len(got), len(want), wrong, example))
+				return mismatch(fmt.Sprintf("%d entries instead of %d, %d of them wrong: %s", len(got), len(want),
+					wrong, example))
 			}
 			return nil
 		})

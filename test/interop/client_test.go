@@ -125,7 +125,8 @@ func show(records []record) string {
 			fmt.Fprintf(&s, "  ... %d more\n", len(records)-i)
 			break
 		}
-		fmt.Fprintf(&s, "  %d/%d %s = %s, %d headers\n", r.Partition, r.Offset, quote(r.Key), quote(r.Value), len(r.Headers))
+		fmt.Fprintf(&s, "  %d/%d %s = %s, %d headers\n", r.Partition, r.Offset, quote(r.Key), quote(r.Value),
+			len(r.Headers))
 	}
 	return s.String()
 }

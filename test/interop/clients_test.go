@@ -29,20 +29,30 @@ var retriesForever = map[string]map[string]bool{} // client -> scenario
 // limits is indexed by client and scenario. A trailing * matches any suffix.
 var limits = map[string]map[string]limit{
 	"kafka-console": {
-		"write-partition":    {"ConsoleProducer has no option for the partition", "record 0: partition"},
-		"write-timestamp":    {"ConsoleProducer has no option for the timestamp", errCannot.Error()},
-		"large-refused":      {"ConsoleProducer says nothing of a record that the broker refuses for its size", "was taken, says the client"},
-		"admin-*":            {"the console tools are two; Kafka's other tools are TestTools", errCannot.Error()},
-		"write-binary":       {"ConsoleProducer reads lines of text", "No key separator found"},
-		"transaction-commit": {"ConsoleProducer never begins a transaction", "before completing a call to initTransactions"},
-		"transaction-abort":  {"ConsoleProducer never begins a transaction", "before completing a call to initTransactions"},
+		"write-partition": {"ConsoleProducer has no option for the partition", "record 0: partition"},
+		"write-timestamp": {"ConsoleProducer has no option for the timestamp", errCannot.Error()},
+		"large-refused": {
+			"ConsoleProducer says nothing of a record that the broker refuses for its size",
+			"was taken, says the client",
+		},
+		"admin-*":      {"the console tools are two; Kafka's other tools are TestTools", errCannot.Error()},
+		"write-binary": {"ConsoleProducer reads lines of text", "No key separator found"},
+		"transaction-commit": {
+			"ConsoleProducer never begins a transaction", "before completing a call to initTransactions",
+		},
+		"transaction-abort": {
+			"ConsoleProducer never begins a transaction", "before completing a call to initTransactions",
+		},
 	},
 	"java": {
 		"admin-alter-configs": {"Kafka 4's Admin has IncrementalAlterConfigs only", errCannot.Error()},
 	},
 	"kcat": {
-		"write-both-null":    {"kcat skips an empty message without a key", "0 records instead of 1"},
-		"transaction-abort":  {"kcat aborts only when it is interrupted before the end of its input, and had sent nothing by then", "read uncommitted: 1 records instead of 3"},
+		"write-both-null": {"kcat skips an empty message without a key", "0 records instead of 1"},
+		"transaction-abort": {
+			"kcat aborts only when it is interrupted before the end of its input, and had sent nothing by then",
+			"read uncommitted: 1 records instead of 3",
+		},
 		"write-timestamp":    {"kcat has no option for the timestamp", errCannot.Error()},
 		"admin-*":            {"kcat only lists", errCannot.Error()},
 		"rebalance-consumer": {"librdkafka 2.0 knows classic groups only", errCannot.Error()},
@@ -145,7 +155,8 @@ func (s *suite) check(t *testing.T, c client, scenario string, f func(ctx contex
 		t.Errorf("%s %s: the table of limits says that it cannot (%s), but it can", c.name(), scenario, l.why)
 		results.add(c.name(), scenario, false)
 	case limited && !strings.Contains(err.Error(), l.errorText):
-		t.Errorf("%s %s: failed in another way than the table of limits says (%q): %v", c.name(), scenario, l.errorText, err)
+		t.Errorf("%s %s: failed in another way than the table of limits says (%q): %v", c.name(), scenario, l.errorText,
+			err)
 		results.add(c.name(), scenario, false)
 	case limited:
 		results.addCannot(c.name(), row, l.why)
@@ -203,7 +214,10 @@ var textRecords = []record{
 
 var headerRecords = []record{
 	{Key: []byte("one"), Value: []byte("v"), Headers: []header{{"a", []byte("1")}}},
-	{Key: []byte("several"), Value: []byte("v"), Headers: []header{{"b", []byte("2")}, {"a", []byte("1")}, {"b", []byte("3")}}},
+	{
+		Key: []byte("several"), Value: []byte("v"),
+		Headers: []header{{"b", []byte("2")}, {"a", []byte("1")}, {"b", []byte("3")}},
+	},
 	{Key: []byte("text"), Value: []byte("v"), Headers: []header{{"größe", []byte("世界")}}},
 	{Key: []byte("none"), Value: []byte("v")},
 }
@@ -306,7 +320,8 @@ func (s *suite) stored(ctx context.Context, topic, codec string, want []record) 
 	var got []record
 	for _, r := range all {
 		if r.Offset != next[r.Partition] {
-			return mismatch(fmt.Sprintf("partition %d has offset %d where %d should be", r.Partition, r.Offset, next[r.Partition]))
+			return mismatch(fmt.Sprintf("partition %d has offset %d where %d should be", r.Partition, r.Offset,
+				next[r.Partition]))
 		}
 		next[r.Partition]++
 		if is := codecs[r.Attrs.CompressionType()]; is != codec {
@@ -332,7 +347,9 @@ func (s *suite) transactions(t *testing.T, c client) {
 		if err := s.topic(ctx, topic, 1); err != nil {
 			return err
 		}
-		if err := c.produce(ctx, batch{topic: topic, codec: "none", records: before, transactionalID: topic}); err != nil {
+		if err := c.produce(ctx, batch{
+			topic: topic, codec: "none", records: before, transactionalID: topic,
+		}); err != nil {
 			return err
 		}
 		if err := s.decided(ctx, topic); err != nil {
@@ -349,7 +366,9 @@ func (s *suite) transactions(t *testing.T, c client) {
 		if err := s.topic(ctx, topic, 1); err != nil {
 			return err
 		}
-		if err := c.produce(ctx, batch{topic: topic, codec: "none", records: before, transactionalID: topic, abort: true}); err != nil {
+		if err := c.produce(ctx, batch{
+			topic: topic, codec: "none", records: before, transactionalID: topic, abort: true,
+		}); err != nil {
 			return err
 		}
 		f := franz{s.target.Addr()}
@@ -541,7 +560,8 @@ func (s *suite) special() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	f := franz{s.target.Addr()}
-	if err := errors.Join(s.topic(ctx, "special-binary", 1), s.topic(ctx, "special-empty", 1), s.topic(ctx, "special-transactions", 1)); err != nil {
+	if err := errors.Join(s.topic(ctx, "special-binary", 1), s.topic(ctx, "special-empty", 1),
+		s.topic(ctx, "special-transactions", 1)); err != nil {
 		return err
 	}
 	if err := f.produce(ctx, batch{topic: "special-binary", codec: "lz4", records: binaryRecords}); err != nil {
@@ -555,7 +575,10 @@ func (s *suite) special() error {
 		key   string
 		abort bool
 	}{{"first", false}, {"second", true}, {"third", false}} {
-		b := batch{topic: "special-transactions", codec: "none", records: plainRecords(part.key)[:3], transactionalID: "special", abort: part.abort}
+		b := batch{
+			topic: "special-transactions", codec: "none", records: plainRecords(part.key)[:3],
+			transactionalID: "special", abort: part.abort,
+		}
 		if err := f.produce(ctx, b); err != nil {
 			return err
 		}
@@ -725,7 +748,9 @@ func (s *suite) resume(t *testing.T) {
 			t.Fatal(err)
 		}
 		f := franz{s.target.Addr()}
-		if err := f.produce(ctx, batch{topic: "resume-" + c.name(), codec: "zstd", records: plainRecords("resume")[:parts*size]}); err != nil {
+		if err := f.produce(ctx, batch{
+			topic: "resume-" + c.name(), codec: "zstd", records: plainRecords("resume")[:parts*size],
+		}); err != nil {
 			t.Fatal(err)
 		}
 		s.check(t, c, "commit", s.part(c, 0, size))

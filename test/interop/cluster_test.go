@@ -31,8 +31,10 @@ func newTrio(t *testing.T, ctx context.Context, adapt ...func(i int, n *stele)) 
 	var starting sync.WaitGroup
 	errs := make([]error, len(nodes))
 	for i, n := range nodes {
-		n.settings = []string{fmt.Sprintf("node.id=%d", i+1), "cluster.id=trio", "controller.quorum.voters=" + strings.Join(voters, ","),
-			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=3", "min.insync.replicas=2", "group.initial.rebalance.delay.ms=0"}
+		n.settings = []string{fmt.Sprintf("node.id=%d", i+1), "cluster.id=trio",
+			"controller.quorum.voters=" + strings.Join(voters, ","),
+			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=3", "min.insync.replicas=2",
+			"group.initial.rebalance.delay.ms=0"}
 		for _, f := range adapt {
 			f(i, n)
 		}
@@ -48,8 +50,9 @@ func newTrio(t *testing.T, ctx context.Context, adapt ...func(i int, n *stele)) 
 	return nodes, strings.Join(addrs, ",")
 }
 
-// TestClusterTools runs Apache Kafka's tools against three nodes, in order: topics, leaders, the quorum, a reassignment,
-// while a producer writes and a node is killed; at the end every record that was acknowledged is there, once.
+// TestClusterTools runs Apache Kafka's tools against three nodes, in order: topics, leaders, the quorum, a
+// reassignment, while a producer writes and a node is killed; at the end every record that was acknowledged is there,
+// once.
 func TestClusterTools(t *testing.T) {
 	if onKafka() {
 		t.Skip("three nodes of Stele")
@@ -58,7 +61,8 @@ func TestClusterTools(t *testing.T) {
 	defer cancel()
 	nodes, bootstrap := newTrio(t, ctx)
 	plan := filepath.Join(t.TempDir(), "plan.json")
-	err := os.WriteFile(plan, []byte(`{"version":1,"partitions":[{"topic":"trio","partition":0,"replicas":[3,2]},{"topic":"trio","partition":1,"replicas":[1,2,3]}]}`), 0o644)
+	err := os.WriteFile(plan,
+		[]byte(`{"version":1,"partitions":[{"topic":"trio","partition":0,"replicas":[3,2]},{"topic":"trio","partition":1,"replicas":[1,2,3]}]}`), 0o644)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,10 +76,12 @@ func TestClusterTools(t *testing.T) {
 		}
 	}
 	at := "--bootstrap-server " + bootstrap + " "
-	tool("create", "TopicCommand", at+"--create --topic trio --partitions 2 --replication-factor 3", `Created topic trio`)
+	tool("create", "TopicCommand", at+"--create --topic trio --partitions 2 --replication-factor 3",
+		`Created topic trio`)
 	tool("describe", "TopicCommand", at+"--describe --topic trio", `ReplicationFactor: 3`, `Isr: \d,\d,\d`)
 
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.DefaultProduceTopic("trio"), kgo.MetadataMinAge(50*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.DefaultProduceTopic("trio"),
+		kgo.MetadataMinAge(50*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,26 +90,31 @@ func TestClusterTools(t *testing.T) {
 	var mu sync.Mutex
 	produce := func(n int) {
 		for range n {
-			cl.Produce(ctx, &kgo.Record{Value: fmt.Appendf(nil, "record %d", produced)}, func(_ *kgo.Record, err error) {
-				if err != nil {
-					mu.Lock()
-					failures++
-					mu.Unlock()
-				}
-			})
+			cl.Produce(ctx, &kgo.Record{Value: fmt.Appendf(nil, "record %d", produced)},
+				func(_ *kgo.Record, err error) {
+					if err != nil {
+						mu.Lock()
+						failures++
+						mu.Unlock()
+					}
+				})
 			produced++
 		}
 	}
 	produce(1000)
-	tool("quorum-status", "MetadataQuorumCommand", at+"describe --status", `LeaderId: +[123]`, `CurrentVoters: +\[\{"id": 1.*"id": 2.*"id": 3`)
+	tool("quorum-status", "MetadataQuorumCommand", at+"describe --status", `LeaderId: +[123]`,
+		`CurrentVoters: +\[\{"id": 1.*"id": 2.*"id": 3`)
 	tool("quorum-replication", "MetadataQuorumCommand", at+"describe --replication", `Leader`, `Follower`)
-	tool("quorum-at-controller", "MetadataQuorumCommand", "--bootstrap-controller "+nodes[1].ControllerAddr()+" describe --status", `ClusterId: +trio`)
-	tool("reassign", "ReassignPartitionsCommand", at+"--reassignment-json-file "+plan+" --execute", `Successfully started partition reassignments for trio-0,trio-1`)
+	tool("quorum-at-controller", "MetadataQuorumCommand",
+		"--bootstrap-controller "+nodes[1].ControllerAddr()+" describe --status", `ClusterId: +trio`)
+	tool("reassign", "ReassignPartitionsCommand", at+"--reassignment-json-file "+plan+" --execute",
+		`Successfully started partition reassignments for trio-0,trio-1`)
 	produce(1000)
 	if err := cl.Flush(ctx); err != nil {
 		t.Fatal(err)
 	}
-	tool("reassign-verify", "ReassignPartitionsCommand", at+"--reassignment-json-file "+plan+" --verify", `Reassignment of partition trio-0 is completed`, `Reassignment of partition trio-1 is completed`)
+	tool("reassign-verify", "ReassignPartitionsCommand", at+"--reassignment-json-file "+plan+" --verify",
+		`Reassignment of partition trio-0 is completed`, `Reassignment of partition trio-1 is completed`)
 	tool("describe-after", "TopicCommand", at+"--describe --topic trio", `Partition: 0\s+Leader: [23]\s+Replicas: 3,2`)
 
 	nodes[0].Kill()
@@ -111,7 +122,8 @@ func TestClusterTools(t *testing.T) {
 	if err := cl.Flush(ctx); err != nil {
 		t.Fatal(err)
 	}
-	tool("one-killed", "TopicCommand", at+"--describe --under-replicated-partitions", `Topic: trio\s+Partition: 1\s+Leader: [23]`)
+	tool("one-killed", "TopicCommand", at+"--describe --under-replicated-partitions",
+		`Topic: trio\s+Partition: 1\s+Leader: [23]`)
 	if err := nodes[0].Start(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +132,9 @@ func TestClusterTools(t *testing.T) {
 	if failures > 0 {
 		t.Errorf("%d records were not acknowledged", failures)
 	}
-	out, err := reference.Run(ctx, strings.Fields("tool ConsoleConsumer "+at+fmt.Sprintf("--topic trio --from-beginning --max-messages %d --timeout-ms 20000", produced))...)
+	out, err := reference.Run(ctx,
+		strings.Fields("tool ConsoleConsumer "+at+
+			fmt.Sprintf("--topic trio --from-beginning --max-messages %d --timeout-ms 20000", produced))...)
 	seen := map[string]bool{}
 	lines := 0
 	for _, line := range strings.Split(strings.TrimSpace(out), "\n") {

@@ -98,7 +98,9 @@ func (s *step) request(topic string, partition int32) kmsg.Request {
 	if s.transactional {
 		req.TransactionID = kmsg.StringPtr("made-up")
 	}
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: s.batch}}}}
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: s.batch}}},
+	}
 	return req
 }
 
@@ -121,7 +123,8 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 	}
 	defer client.Close()
 	admin := kadm.NewClient(client)
-	settings := map[string]*string{"internal.segment.bytes": kadm.StringPtr("3000"), "cleanup.policy": kadm.StringPtr("delete"), "retention.ms": kadm.StringPtr("-1"),
+	settings := map[string]*string{"internal.segment.bytes": kadm.StringPtr("3000"),
+		"cleanup.policy": kadm.StringPtr("delete"), "retention.ms": kadm.StringPtr("-1"),
 		"min.cleanable.dirty.ratio": kadm.StringPtr("0.001"), "index.interval.bytes": kadm.StringPtr("200")}
 	if _, err := admin.CreateTopic(ctx, workloads, 1, settings, topic); err != nil {
 		t.Fatal(err)
@@ -144,7 +147,9 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 			}
 		}
 	}
-	if _, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "cleanup.policy", Value: kadm.StringPtr("compact")}}, topic); err != nil {
+	if _, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{
+		{Op: kadm.SetConfig, Name: "cleanup.policy", Value: kadm.StringPtr("compact")},
+	}, topic); err != nil {
 		t.Fatal(err)
 	}
 	ends, err := admin.ListEndOffsets(ctx, topic)
@@ -158,7 +163,8 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 			records := readPartition(ctx, t, addr, topic, int32(p), end.Offset)
 			if done(records, active) {
 				for _, r := range records {
-					left[p] = append(left[p], fmt.Sprintf("%d %q %q %d %v", r.Offset, r.Key, r.Value, r.Timestamp.UnixMilli(), r.Headers))
+					left[p] = append(left[p], fmt.Sprintf("%d %q %q %d %v", r.Offset, r.Key, r.Value,
+						r.Timestamp.UnixMilli(), r.Headers))
 				}
 				left[p] = append(left[p], fmt.Sprintf("active segment from %d, end %d", active, end.Offset))
 				break
@@ -204,9 +210,13 @@ func activeBase(t *testing.T, dir string) int64 {
 	return newest
 }
 
-func readPartition(ctx context.Context, t *testing.T, addr, topic string, partition int32, end int64) (records []*kgo.Record) {
+func readPartition(
+	ctx context.Context, t *testing.T, addr, topic string, partition int32, end int64,
+) (records []*kgo.Record) {
 	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().AtStart()}}), kgo.KeepControlRecords())
+	client, err := kgo.NewClient(kgo.SeedBrokers(addr),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().AtStart()}}),
+		kgo.KeepControlRecords())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -251,7 +261,8 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	for p := range want {
 		records += len(want[p]) - 1
 		if !slices.Equal(got[p], want[p]) {
-			t.Errorf("workload %d: Stele leaves\n  %s\nApache Kafka\n  %s", p, strings.Join(got[p], "\n  "), strings.Join(want[p], "\n  "))
+			t.Errorf("workload %d: Stele leaves\n  %s\nApache Kafka\n  %s", p, strings.Join(got[p], "\n  "),
+				strings.Join(want[p], "\n  "))
 		}
 	}
 	t.Logf("%d workloads, %d records left of them, on both", workloads, records)

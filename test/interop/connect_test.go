@@ -42,10 +42,12 @@ func (f *fileCopy) file(name string) string { return filepath.Join(f.dir, name) 
 // connectors returns the configurations of the source and the sink.
 func (f *fileCopy) connectors() map[string]map[string]string {
 	return map[string]map[string]string{
-		"source": {"name": "source", "connector.class": "org.apache.kafka.connect.file.FileStreamSourceConnector", "tasks.max": "1",
-			"file": f.file("in.txt"), "topic": "lines"},
-		"sink": {"name": "sink", "connector.class": "org.apache.kafka.connect.file.FileStreamSinkConnector", "tasks.max": "1",
-			"file": f.file("out.txt"), "topics": "lines"},
+		"source": {"name": "source", "connector.class": "org.apache.kafka.connect.file.FileStreamSourceConnector",
+			"tasks.max": "1",
+			"file":      f.file("in.txt"), "topic": "lines"},
+		"sink": {"name": "sink", "connector.class": "org.apache.kafka.connect.file.FileStreamSinkConnector",
+			"tasks.max": "1",
+			"file":      f.file("out.txt"), "topics": "lines"},
 	}
 }
 
@@ -106,7 +108,8 @@ func (f *fileCopy) arrived(ctx context.Context) error {
 			return err
 		}
 		if !bytes.Equal(in, out) {
-			return mismatch(fmt.Sprintf("%d lines went in, %d came out", bytes.Count(in, []byte("\n")), bytes.Count(out, []byte("\n"))))
+			return mismatch(fmt.Sprintf("%d lines went in, %d came out", bytes.Count(in, []byte("\n")),
+				bytes.Count(out, []byte("\n"))))
 		}
 		return nil
 	})
@@ -133,7 +136,8 @@ func TestConnect(t *testing.T) {
 	defer cancel()
 	f := newFileCopy(t, ctx, target)
 	args := []string{"org.apache.kafka.connect.cli.ConnectStandalone",
-		f.properties(t, "worker.properties", f.worker(target, map[string]string{"offset.storage.file.filename": f.file("offsets")}))}
+		f.properties(t, "worker.properties",
+			f.worker(target, map[string]string{"offset.storage.file.filename": f.file("offsets")}))}
 	for name, settings := range f.connectors() {
 		args = append(args, f.properties(t, name+".properties", settings))
 	}
@@ -185,7 +189,8 @@ func TestB102_connect_distributed(t *testing.T) {
 		"session.timeout.ms":                "10000",
 	}))
 	start := func() *app {
-		return startApp(t, "connect-distributed", "connect", cp, "org.apache.kafka.connect.cli.ConnectDistributed", properties)
+		return startApp(t, "connect-distributed", "connect", cp, "org.apache.kafka.connect.cli.ConnectDistributed",
+			properties)
 	}
 
 	f.write(t, 500)

@@ -77,7 +77,8 @@ func (c console) produce(ctx context.Context, b batch) error {
 			}
 			headers = strings.Join(list, consoleHeaders)
 		}
-		text.WriteString(headers + consoleSeparator + consoleText(r.Key) + consoleSeparator + consoleText(r.Value) + "\n")
+		text.WriteString(headers + consoleSeparator + consoleText(r.Key) + consoleSeparator + consoleText(r.Value) +
+			"\n")
 	}
 	cmd, err := c.command(ctx, "ConsoleProducer", args...)
 	if err != nil {
@@ -113,7 +114,8 @@ func (w *watched) Write(p []byte) (int, error) {
 
 func consoleFormat() []string {
 	var args []string
-	for _, p := range []string{"print.timestamp=true", "print.partition=true", "print.offset=true", "print.headers=true",
+	for _, p := range []string{"print.timestamp=true", "print.partition=true", "print.offset=true",
+		"print.headers=true",
 		"print.key=true", "key.separator=" + consoleSeparator, "line.separator=" + consoleEnd,
 		"headers.separator=" + consoleHeaders, "null.literal=" + consoleNull} {
 		args = append(args, "--formatter-property", p)

@@ -32,8 +32,10 @@ type assigned struct {
 
 func (s *stage) assign(topic string, policy consumer.ResetPolicy, with ...func(*consumer.Options)) *assigned {
 	a := &assigned{at: consumer.TopicPartition{Topic: topic}}
-	o := consumer.Options{BootstrapServers: strings.Split(s.bootstrap, ","), GroupID: topic, Reset: policy, DisableAutoCommit: true,
-		Logger: slog.New(slog.DiscardHandler), OnReset: func(e consumer.ResetEvent) { a.resets = append(a.resets, e) }}
+	o := consumer.Options{BootstrapServers: strings.Split(s.bootstrap, ","), GroupID: topic, Reset: policy,
+		DisableAutoCommit: true,
+		Logger:            slog.New(slog.DiscardHandler),
+		OnReset:           func(e consumer.ResetEvent) { a.resets = append(a.resets, e) }}
 	for _, change := range with {
 		change(&o)
 	}
@@ -64,7 +66,9 @@ func (s *stage) readTo(a *assigned, offset int64) (first *consumer.Record, reset
 
 // expectResume checks that the consumer resumes at offset after one reset event with the given cause, or none if cause
 // is "".
-func (s *stage) expectResume(a *assigned, offset int64, cause consumer.Cause) (*consumer.Record, []consumer.ResetEvent) {
+func (s *stage) expectResume(
+	a *assigned, offset int64, cause consumer.Cause,
+) (*consumer.Record, []consumer.ResetEvent) {
 	s.t.Helper()
 	r, resets := s.readTo(a, 0)
 	if r.Offset != offset || len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause {
@@ -92,8 +96,12 @@ type fork struct {
 }
 
 var forks = []fork{
-	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) { s.expectResume(a, 1000, "") }},
-	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) { s.expectResume(a, 900, consumer.CauseTruncated) }},
+	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
+		s.expectResume(a, 1000, "")
+	}},
+	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) {
+		s.expectResume(a, 900, consumer.CauseTruncated)
+	}},
 	{"E093_is_an_error_without_a_policy", 900, 0, 100, consumer.ResetNone, func(s *stage, a *assigned) {
 		var cut *consumer.LogTruncationError
 		_, err := a.Poll(s.timeoutContext())
@@ -102,27 +110,30 @@ var forks = []fork{
 		r, _ := s.readTo(a, 0)
 		s.must(unless(r.Offset == 900, r))
 	}},
-	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.ResetLatest, func(s *stage, a *assigned) {
-		s.expectResume(a, 650, consumer.CauseTruncated)
-		_, resets := s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 700, consumer.CauseTruncated)
-		s.must(unless(resets[0].AtMost, resets))
-	}},
+	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.ResetLatest,
+		func(s *stage, a *assigned) {
+			s.expectResume(a, 650, consumer.CauseTruncated)
+			_, resets := s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 700, consumer.CauseTruncated)
+			s.must(unless(resets[0].AtMost, resets))
+		}},
 	{"E096_a_longer_stranger_is_found_out", 50, 70, 50, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.expectResume(a, 50, consumer.CauseTruncated)
 		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 100, consumer.CauseHistoryDiffers)
 	}},
-	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
-		r, _ := s.expectResume(a, 1000, "")
-		current, _ := r.LeaderEpoch.Get()
-		s.commit(a.at.Topic, a.at.Topic, 1000, current-1)
-		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
-	}},
-	{"E100_the_log_start_reaches_and_passes_an_old_epoch", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
-		s.deleteBelow(a.at.Topic, 0, 1000)
-		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1000, "")
-		s.deleteBelow(a.at.Topic, 0, 1200)
-		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1200, consumer.CauseBelowLogStart)
-	}},
+	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.ResetLatest,
+		func(s *stage, a *assigned) {
+			r, _ := s.expectResume(a, 1000, "")
+			current, _ := r.LeaderEpoch.Get()
+			s.commit(a.at.Topic, a.at.Topic, 1000, current-1)
+			s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
+		}},
+	{"E100_the_log_start_reaches_and_passes_an_old_epoch", 1000, 0, 0, consumer.ResetLatest,
+		func(s *stage, a *assigned) {
+			s.deleteBelow(a.at.Topic, 0, 1000)
+			s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1000, "")
+			s.deleteBelow(a.at.Topic, 0, 1200)
+			s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1200, consumer.CauseBelowLogStart)
+		}},
 	{"E100_beyond_the_end_with_and_without_an_epoch", 500, 0, 500, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 500, consumer.CauseTruncated)
 		s.commit(a.at.Topic, a.at.Topic, 1000, -1)
@@ -137,15 +148,17 @@ var forks = []fork{
 		s.awaitOutput("group explain "+a.at.Topic, "the log differs from 90 on")
 		s.awaitOutput("partition history "+a.at.Topic+" 0", "[0, 90)", "[90, 390)")
 	}},
-	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) {
-		r, _ := s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 900, consumer.CauseTruncated)
-		current, _ := r.LeaderEpoch.Get()
-		s.commit(a.at.Topic, a.at.Topic, 1000, current)
-		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
-	}},
+	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.ResetLatest,
+		func(s *stage, a *assigned) {
+			r, _ := s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 900, consumer.CauseTruncated)
+			current, _ := r.LeaderEpoch.Get()
+			s.commit(a.at.Topic, a.at.Topic, 1000, current)
+			s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
+		}},
 }
 
-// unforked are the cases that need no election. Each has a topic of 1000 records that are two hours old by the log's time.
+// unforked are the cases that need no election. Each has a topic of 1000 records that are two hours old by the log's
+// time.
 var unforked = map[string]func(s *stage, topic string){
 	"E100_below_the_log_start": func(s *stage, topic string) {
 		s.commit(topic, topic, 1000, 0)
@@ -154,7 +167,8 @@ var unforked = map[string]func(s *stage, topic string){
 		s.expectResume(s.assign(topic, consumer.ResetEarliest), 1500, consumer.CauseBelowLogStart)
 	},
 	"E101_by_duration_goes_by_the_clients_clock": func(s *stage, topic string) {
-		want := map[bool]int64{true: 1000, false: 1001}[s.skew > 0] // negative skew makes 30 minutes look like over an hour
+		// negative skew makes 30 minutes look like over an hour
+		want := map[bool]int64{true: 1000, false: 1001}[s.skew > 0]
 		s.skew -= 30 * time.Minute
 		s.write(topic, 0, 1)
 		s.skew += 30 * time.Minute
@@ -172,7 +186,8 @@ var unforked = map[string]func(s *stage, topic string){
 		a := s.assign(topic, consumer.ResetLatest)
 		at, err := a.Position(s.timeoutContext(), a.at)
 		s.must(err)
-		s.must(a.CommitPositions(s.timeoutContext(), map[consumer.TopicPartition]consumer.Position{a.at: {Offset: at.Offset}}))
+		s.must(a.CommitPositions(s.timeoutContext(),
+			map[consumer.TopicPartition]consumer.Position{a.at: {Offset: at.Offset}}))
 		s.until("the commit", func(ctx context.Context) error {
 			committed, _ := s.admin.FetchOffsets(ctx, topic)
 			return unless(committed[topic][0].At == 1000 && committed[topic][0].LeaderEpoch >= 0, committed)

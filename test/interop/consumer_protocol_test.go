@@ -76,7 +76,9 @@ func (g *mixedGroup) join(client string, s memberOptions) {
 		config["group.instance.id"] = client
 	}
 	m.roundTrip = func(op string) (response, error) {
-		return d.roundTrip(g.ctx, request{Op: op, Member: m.name, Group: g.name, Topic: g.name, Pattern: s.pattern, Config: config})
+		return d.roundTrip(g.ctx, request{
+			Op: op, Member: m.name, Group: g.name, Topic: g.name, Pattern: s.pattern, Config: config,
+		})
 	}
 	_, err := m.roundTrip("join")
 	g.must(err)
@@ -98,10 +100,12 @@ func (g *mixedGroup) joinFranz(s memberOptions) (ask func(op string) (response, 
 	}
 	opts := []kgo.Opt{
 		kgo.OnPartitionsAssigned(note(true)), kgo.OnPartitionsRevoked(note(false)), kgo.OnPartitionsLost(note(false)),
-		kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
+		kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second),
+		kgo.FetchMaxWait(200 * time.Millisecond),
 	}
 	if s.protocol == "classic" {
-		opts = append(opts, kgo.Balancers(kgo.RangeBalancer()), kgo.HeartbeatInterval(200*time.Millisecond)) // all three clients support range
+		// all three clients support range
+		opts = append(opts, kgo.Balancers(kgo.RangeBalancer()), kgo.HeartbeatInterval(200*time.Millisecond))
 	}
 	if s.pattern != "" {
 		opts = append(opts, kgo.ConsumeRegex())
@@ -259,7 +263,9 @@ func (g *mixedGroup) static() {
 			g.leaveForFranz()
 		}
 		g.must(eventually(g.ctx, func() error { // the last heartbeat may still be in flight
-			if !slices.ContainsFunc(g.describe().Members, func(m kadm.ConsumerGroupMember) bool { return m.MemberEpoch == -2 }) {
+			if !slices.ContainsFunc(g.describe().Members, func(m kadm.ConsumerGroupMember) bool {
+				return m.MemberEpoch == -2
+			}) {
 				return fmt.Errorf("%s has not said that it will be back", client)
 			}
 			return nil
@@ -281,11 +287,15 @@ func (g *mixedGroup) leaveForFranz() {
 	g.must(err)
 	defer cl.Close()
 	members := g.describe().Members
-	m := members[slices.IndexFunc(members, func(m kadm.ConsumerGroupMember) bool { return *m.InstanceID == "franz-go" })]
+	m := members[slices.IndexFunc(members, func(m kadm.ConsumerGroupMember) bool {
+		return *m.InstanceID == "franz-go"
+	})]
 	if m.MemberEpoch == -2 {
 		g.t.Error("franz-go has left by itself: leaveForFranz can go")
 	}
-	_, err = cl.Request(g.ctx, &kmsg.ConsumerGroupHeartbeatRequest{Group: g.name, MemberID: m.MemberID, InstanceID: m.InstanceID, MemberEpoch: -2})
+	_, err = cl.Request(g.ctx, &kmsg.ConsumerGroupHeartbeatRequest{
+		Group: g.name, MemberID: m.MemberID, InstanceID: m.InstanceID, MemberEpoch: -2,
+	})
 	g.must(err)
 }
 
@@ -309,8 +319,9 @@ func (g *mixedGroup) rolling() {
 }
 
 func TestC024_C028_consumer_protocol_of_three_clients(t *testing.T) {
-	// The Java client, librdkafka and franz-go share groups of the consumer protocol by regular expressions, as static members,
-	// and through a rolling upgrade from the classic protocol and back: no partition has two owners, and offsets are kept.
+	// The Java client, librdkafka and franz-go share groups of the consumer protocol by regular expressions, as static
+	// members, and through a rolling upgrade from the classic protocol and back: no partition has two owners, and
+	// offsets are kept.
 	target := newTarget(t, "group.consumer.min.heartbeat.interval.ms=200", "group.consumer.heartbeat.interval.ms=200")
 	java, errJava := newJava(target.Addr())
 	librdkafka, errPython := newFromPyPI(target.Addr(), "confluent-kafka-pypi", "driver.py")
@@ -323,7 +334,9 @@ func TestC024_C028_consumer_protocol_of_three_clients(t *testing.T) {
 		librdkafka.close()
 		admin.Close()
 	})
-	for name, scenario := range map[string]func(*mixedGroup){"regex": (*mixedGroup).regex, "static": (*mixedGroup).static, "rolling": (*mixedGroup).rolling} {
+	for name, scenario := range map[string]func(*mixedGroup){
+		"regex": (*mixedGroup).regex, "static": (*mixedGroup).static, "rolling": (*mixedGroup).rolling,
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
@@ -333,7 +346,10 @@ func TestC024_C028_consumer_protocol_of_three_clients(t *testing.T) {
 					results.add(client, "consumer-protocol-"+name, !t.Failed())
 				}
 			}()
-			g := &mixedGroup{t: t, ctx: ctx, name: name, addr: target.Addr(), admin: admin, present: map[string]*mixedMember{}, drivers: map[string]*driver{java.label: java, librdkafka.label: librdkafka}}
+			g := &mixedGroup{
+				t: t, ctx: ctx, name: name, addr: target.Addr(), admin: admin, present: map[string]*mixedMember{},
+				drivers: map[string]*driver{java.label: java, librdkafka.label: librdkafka},
+			}
 			g.must(createTopic(ctx, g.addr, name, 6, nil))
 			scenario(g)
 		})

@@ -17,13 +17,15 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// TestKAFKA19902 is docs/tutorial/why-did-my-consumer-jump.md: the Java consumer and ours, each with a rebalance listener that
-// commits epochs and with one that does not, are restarted after leader changes, after retention, and after a truncation.
+// TestKAFKA19902 is docs/tutorial/why-did-my-consumer-jump.md: the Java consumer and ours, each with a rebalance
+// listener that commits epochs and with one that does not, are restarted after leader changes, after retention, and
+// after a truncation.
 func TestKAFKA19902(t *testing.T) {
 	s := incident(t, 3, 1)
 	java, told := s.jvm(), []string{}
 	apps := []*application{
-		s.application(java, "java-bare", "orders", commitsBare), s.application(java, "java-epochs", "orders", commitsEpochs),
+		s.application(java, "java-bare", "orders", commitsBare),
+		s.application(java, "java-epochs", "orders", commitsEpochs),
 		s.application(nil, "go-bare", "orders", commitsBare), s.application(nil, "go-epochs", "orders", commitsEpochs),
 	}
 	// restart runs each application up to last and checks its starting offset. The Go consumer must also report cause,
@@ -35,9 +37,11 @@ func TestKAFKA19902(t *testing.T) {
 			a.readsOnce(last)
 			records, resets := a.delivered()
 			records, resets = records[len(before):], resets[len(known):]
-			told = append(told, fmt.Sprintf("%-11s read %d to %d %v\n", a.group, records[0].Offset, last.Offset, resets))
+			told = append(told, fmt.Sprintf("%-11s read %d to %d %v\n", a.group, records[0].Offset, last.Offset,
+				resets))
 			if records[0].Offset != from[i] || int64(len(records)) != last.Offset+1-from[i] {
-				t.Errorf("%s read %d records from %d on, not those from %d to %d", a.group, len(records), records[0].Offset, from[i], last.Offset)
+				t.Errorf("%s read %d records from %d on, not those from %d to %d", a.group, len(records),
+					records[0].Offset, from[i], last.Offset)
 			}
 			if a.java == nil && (len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause) {
 				t.Errorf("%s was told %v, not %q", a.group, resets, cause)
@@ -75,7 +79,8 @@ func TestKAFKA19902(t *testing.T) {
 	says("group explain java-epochs", "the log differs from 900 on")
 	says("group explain java-bare", "whose log ended at 900", "auto.offset.reset")
 	restart(last, consumer.CauseTruncated, 200, 900, 900, 900)
-	says("group explain java-bare", "1 unchecked", "client java-bare-1 at 127.0.0.1 requested offset 1000 when the log was [200, 940)")
+	says("group explain java-bare", "1 unchecked",
+		"client java-bare-1 at 127.0.0.1 requested offset 1000 when the log was [200, 940)")
 	says("events --group java-bare --kind out-of-range", "offset 1000 is beyond the log end")
 	says("partition history orders 0", "[200, 900)", "[900, 940)", "UNCLEAN")
 	s.keep("KAFKA-19902", told...)
@@ -161,10 +166,14 @@ func TestBesideTheJavaConsumer(t *testing.T) {
 	seed, _ := strconv.ParseUint(os.Getenv("SEED"), 10, 64)
 	s := schedule{stage: stageOfThree(t, onKafka()), rand: rand.New(rand.NewPCG(seed, 0))}
 	s.create("orders", 2)
-	s.java, s.ours = s.application(s.jvm(), "java", "orders", commitsEpochs), s.application(nil, "ours", "orders", commitsEpochs)
+	s.java, s.ours = s.application(s.jvm(), "java", "orders", commitsEpochs),
+		s.application(nil, "ours", "orders", commitsEpochs)
 	s.members(1)
 	s.consume(s.produce(0))
-	steps := slices.Repeat([]string{"rebalance", "rebalance", "restart", "election", "retention", "truncation", "truncation while away", "truncation and back"}, 2)
+	steps := slices.Repeat([]string{
+		"rebalance", "rebalance", "restart", "election", "retention", "truncation", "truncation while away",
+		"truncation and back",
+	}, 2)
 	for _, i := range s.rand.Perm(len(steps)) {
 		a := 1 + s.rand.IntN(2)
 		t.Log(steps[i], a)
@@ -185,5 +194,6 @@ func TestBesideTheJavaConsumer(t *testing.T) {
 			t.Errorf("offset %d of partition %d was delivered by the Java consumer only", r.Offset, r.Partition)
 		}
 	}
-	t.Logf("seed %d: %d records written, Java's delivered %d, ours %d with %d events", seed, s.written, len(theirs), len(ours), len(resets))
+	t.Logf("seed %d: %d records written, Java's delivered %d, ours %d with %d events", seed, s.written, len(theirs),
+		len(ours), len(resets))
 }

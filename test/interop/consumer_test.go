@@ -29,7 +29,8 @@ type pkg struct {
 }
 
 func newPkg(t *testing.T, addr string) *pkg {
-	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(10*time.Millisecond))
+	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(10*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,9 +60,12 @@ func (p *pkg) produce(topic string, partitions, first, n int) {
 	p.t.Helper()
 	var records []*kgo.Record
 	for i := first; i < first+n; i++ {
-		records = append(records, &kgo.Record{Topic: topic, Partition: int32(i % partitions), Value: fmt.Appendf(nil, "%d", i)})
+		records = append(records, &kgo.Record{
+			Topic: topic, Partition: int32(i % partitions), Value: fmt.Appendf(nil, "%d", i),
+		})
 	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(p.addr), kgo.RecordPartitioner(kgo.ManualPartitioner())) // a new client has no stale topic IDs
+	// a new client has no stale topic IDs
+	client, err := kgo.NewClient(kgo.SeedBrokers(p.addr), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -103,7 +107,9 @@ func (p *pkg) eventually(what string, done func() bool) {
 // serves reports whether the target has an API.
 func (p *pkg) serves(key int16) bool {
 	resp, err := kmsg.NewPtrApiVersionsRequest().RequestWith(p.t.Context(), p.client)
-	return err == nil && slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == key })
+	return err == nil && slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+		return k.ApiKey == key
+	})
 }
 
 // groupReader reads in the background.
@@ -154,7 +160,8 @@ func TestConsumerPackage(t *testing.T) {
 				}
 				topic := fmt.Sprintf("pkg-%s-%d%s", o.Protocol, len(o.Assignors), o.RemoteAssignor)
 				p.topic(topic, 4)
-				o.GroupID, o.Topics, o.Reset, o.HeartbeatInterval = topic, []string{topic}, consumer.ResetEarliest, 200*time.Millisecond
+				o.GroupID, o.Topics, o.Reset, o.HeartbeatInterval =
+					topic, []string{topic}, consumer.ResetEarliest, 200*time.Millisecond
 				var seen sync.Map
 				all := func(n int) func() bool {
 					return func() bool {
@@ -167,7 +174,9 @@ func TestConsumerPackage(t *testing.T) {
 				a := p.reader(o, &seen)
 				p.eventually("400 records", all(400))
 				b := p.reader(o, &seen)
-				p.eventually("two partitions each", func() bool { return len(a.Assignment()) == 2 && len(b.Assignment()) == 2 })
+				p.eventually("two partitions each", func() bool {
+					return len(a.Assignment()) == 2 && len(b.Assignment()) == 2
+				})
 				p.produce(topic, 4, 400, 400)
 				p.eventually("800 records", all(800))
 				p.end(b)
@@ -201,7 +210,10 @@ func TestConsumerPackage(t *testing.T) {
 			p.produce(topic, 1, 0, 100)
 			tp := consumer.TopicPartition{Topic: topic}
 			var events []consumer.ResetEvent
-			o := consumer.Options{GroupID: topic, Reset: consumer.ResetEarliest, CheckOnFetch: check, DisableAutoCommit: true, MetadataMaxAge: time.Second, OnReset: func(ev consumer.ResetEvent) { events = append(events, ev) }}
+			o := consumer.Options{
+				GroupID: topic, Reset: consumer.ResetEarliest, CheckOnFetch: check, DisableAutoCommit: true,
+				MetadataMaxAge: time.Second, OnReset: func(ev consumer.ResetEvent) { events = append(events, ev) },
+			}
 			c := p.open(o)
 			if err := c.Assign(tp); err != nil {
 				t.Fatal(err)
@@ -231,7 +243,8 @@ func TestConsumerPackage(t *testing.T) {
 			}
 			p.close(c)
 			p.produce(topic, 1, 100, 100)
-			if _, err := p.admin.DeleteRecords(t.Context(), kadm.Offsets{topic: {0: {Topic: topic, At: 150}}}); err != nil {
+			if _, err := p.admin.DeleteRecords(t.Context(),
+				kadm.Offsets{topic: {0: {Topic: topic, At: 150}}}); err != nil {
 				t.Fatal(err)
 			}
 			events = nil

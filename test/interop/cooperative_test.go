@@ -25,7 +25,9 @@ import (
 func TestG027_cooperative(t *testing.T) {
 	t.Parallel()
 	n := newTarget(t)
-	for name, join := range map[string]func(t *testing.T, addr, topic, group string) *cooperator{"franz-go": kgoCooperator, "librdkafka": librdkafkaCooperator} {
+	for name, join := range map[string]func(t *testing.T, addr, topic, group string) *cooperator{
+		"franz-go": kgoCooperator, "librdkafka": librdkafkaCooperator,
+	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
@@ -98,8 +100,10 @@ func kgoCooperator(t *testing.T, addr, topic, group string) *cooperator {
 			c.now(held)
 		}
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.Balancers(kgo.CooperativeStickyBalancer()),
-		kgo.HeartbeatInterval(100*time.Millisecond), kgo.OnPartitionsAssigned(change(1)), kgo.OnPartitionsRevoked(change(-1)), kgo.OnPartitionsLost(change(-1)))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic),
+		kgo.Balancers(kgo.CooperativeStickyBalancer()),
+		kgo.HeartbeatInterval(100*time.Millisecond), kgo.OnPartitionsAssigned(change(1)),
+		kgo.OnPartitionsRevoked(change(-1)), kgo.OnPartitionsLost(change(-1)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,31 +24,43 @@ import (
 func coordinatorSteps() []toolStep {
 	age := regexp.MustCompile(`TIME \d+ (t-|None)|TIME \d+ ?$`) // milliseconds since a transaction began
 	step := func(tool, args string) toolStep {
-		return toolStep{name: tool + " " + args, tool: tool, args: "--bootstrap-server BOOTSTRAP " + args, ignore: func(text string) string {
-			if strings.HasPrefix(args, "describe ") {
-				text = age.ReplaceAllString(text, "TIME AGE $1")
-			}
-			return sortedLines(strings.ReplaceAll(text, " \n", "\n"))
-		}}
+		return toolStep{name: tool + " " + args, tool: tool, args: "--bootstrap-server BOOTSTRAP " + args,
+			ignore: func(text string) string {
+				if strings.HasPrefix(args, "describe ") {
+					text = age.ReplaceAllString(text, "TIME AGE $1")
+				}
+				return sortedLines(strings.ReplaceAll(text, " \n", "\n"))
+			}}
 	}
 	groups := func(args string) toolStep { return step("ConsumerGroupCommand", args) }
 	txns := func(args string) toolStep { return step("TransactionsCommand", args) }
 	failing := func(s toolStep) toolStep { s.fails = true; return s }
 	return []toolStep{
-		groups("--list"), groups("--list --state --type"), groups("--list --state Reconciling"), groups("--list --type consumer"), groups("--list --type classic"),
-		groups("--describe --group stable"), groups("--describe --group stable --verbose"), groups("--describe --group stable --members --verbose"),
-		groups("--describe --group moving --members --verbose"), groups("--describe --group moving --offsets"), groups("--describe --group empty"),
-		groups("--describe --group static --members --verbose"), groups("--describe --all-groups --state --verbose"), groups("--describe --group missing"),
-		groups("--reset-offsets --group stable --topic t --to-earliest --execute"), groups("--reset-offsets --group empty --topic t --to-latest --execute"),
-		groups("--describe --group empty --offsets"), groups("--delete-offsets --group stable --topic t"), groups("--delete-offsets --group empty --topic t:0"),
+		groups("--list"), groups("--list --state --type"), groups("--list --state Reconciling"),
+		groups("--list --type consumer"), groups("--list --type classic"),
+		groups("--describe --group stable"), groups("--describe --group stable --verbose"),
+		groups("--describe --group stable --members --verbose"),
+		groups("--describe --group moving --members --verbose"), groups("--describe --group moving --offsets"),
+		groups("--describe --group empty"),
+		groups("--describe --group static --members --verbose"), groups("--describe --all-groups --state --verbose"),
+		groups("--describe --group missing"),
+		groups("--reset-offsets --group stable --topic t --to-earliest --execute"),
+		groups("--reset-offsets --group empty --topic t --to-latest --execute"),
+		groups("--describe --group empty --offsets"), groups("--delete-offsets --group stable --topic t"),
+		groups("--delete-offsets --group empty --topic t:0"),
 		groups("--delete --group stable"), groups("--delete --group empty"), groups("--list --state"),
 
-		txns("list"), txns("list --duration-filter 3600000"), txns("list --transactional-id-pattern .*ted"), failing(txns("list --transactional-id-pattern [")),
-		txns("describe --transactional-id open"), txns("describe --transactional-id committed"), txns("describe --transactional-id aborted"),
+		txns("list"), txns("list --duration-filter 3600000"), txns("list --transactional-id-pattern .*ted"),
+		failing(txns("list --transactional-id-pattern [")),
+		txns("describe --transactional-id open"), txns("describe --transactional-id committed"),
+		txns("describe --transactional-id aborted"),
 		txns("describe --transactional-id idle"), failing(txns("describe --transactional-id missing")),
-		txns("describe-producers --topic t --partition 0"), txns("find-hanging --broker-id 1 --max-transaction-timeout 0"),
-		failing(txns("abort --topic t --partition 0 --start-offset 99")), txns("abort --topic t --partition 0 --start-offset 4"),
-		txns("describe-producers --broker-id 1 --topic t --partition 0"), txns("forceTerminateTransaction --transactionalId open"),
+		txns("describe-producers --topic t --partition 0"),
+		txns("find-hanging --broker-id 1 --max-transaction-timeout 0"),
+		failing(txns("abort --topic t --partition 0 --start-offset 99")),
+		txns("abort --topic t --partition 0 --start-offset 4"),
+		txns("describe-producers --broker-id 1 --topic t --partition 0"),
+		txns("forceTerminateTransaction --transactionalId open"),
 		txns("list --transactional-id-pattern open"),
 	}
 }
@@ -56,7 +68,8 @@ func coordinatorSteps() []toolStep {
 // stageTransactions creates transactional IDs named after their states.
 func stageTransactions(ctx context.Context, t *testing.T, addr string) error {
 	for _, id := range []string{"idle", "committed", "aborted", "open"} {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID(id), kgo.TransactionTimeout(10*time.Minute), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID(id), kgo.TransactionTimeout(10*time.Minute),
+			kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		if err != nil {
 			return err
 		}
@@ -89,16 +102,22 @@ func stageGroups(ctx context.Context, addr string) error {
 	defer cl.Close()
 	for _, group := range []string{"simple", "stable", "empty"} {
 		offsets := kadm.Offsets{"t": {0: {Topic: "t", At: 1}}}
-		if err := eventually(ctx, func() error { return kadm.NewClient(cl).CommitAllOffsets(ctx, group, offsets) }); err != nil {
+		if err := eventually(ctx, func() error {
+			return kadm.NewClient(cl).CommitAllOffsets(ctx, group, offsets)
+		}); err != nil {
 			return err
 		}
 	}
 	for _, b := range []struct {
 		group, member string
 		epoch         int32
-	}{{"stable", "a", 0}, {"moving", "a", 0}, {"moving", "b", 0}, {"moving", "a", 2}, {"empty", "a", 0}, {"empty", "a", -1}, {"static", "a", 0}, {"static", "a", -2}} {
+	}{
+		{"stable", "a", 0}, {"moving", "a", 0}, {"moving", "b", 0}, {"moving", "a", 2}, {"empty", "a", 0},
+		{"empty", "a", -1}, {"static", "a", 0}, {"static", "a", -2},
+	} {
 		req := &kmsg.ConsumerGroupHeartbeatRequest{
-			Group: b.group, MemberID: b.member, MemberEpoch: b.epoch, RebalanceTimeoutMillis: 600000, SubscribedTopicNames: []string{"t"}, ServerAssignor: new("range"),
+			Group: b.group, MemberID: b.member, MemberEpoch: b.epoch, RebalanceTimeoutMillis: 600000,
+			SubscribedTopicNames: []string{"t"}, ServerAssignor: new("range"),
 		}
 		if b.epoch == 0 {
 			req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
@@ -121,7 +140,8 @@ func stageGroups(ctx context.Context, addr string) error {
 // KIP-848 groups and transactions in each state.
 func TestCoordinatorToolsMatchKafka(t *testing.T) {
 	settings := []string{
-		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false",
+		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1",
+		"group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false",
 		"group.consumer.max.session.timeout.ms=600000", "group.consumer.session.timeout.ms=600000",
 	}
 	ours, tools, steps := newTarget(t, settings...), newToolbox(t), coordinatorSteps()
@@ -137,14 +157,16 @@ func TestCoordinatorToolsMatchKafka(t *testing.T) {
 	}
 	say := func(n target) map[string]string {
 		c := &threeNodes{nodes: [3]target{n, n, n}, tools: tools, output: map[string]string{}} // a single node
-		if err := errors.Join(createTopic(ctx, n.Addr(), "t", 4, nil), stageTransactions(ctx, t, n.Addr()), stageGroups(ctx, n.Addr()), c.do(ctx, nil, steps)); err != nil {
+		if err := errors.Join(createTopic(ctx, n.Addr(), "t", 4, nil), stageTransactions(ctx, t, n.Addr()),
+			stageGroups(ctx, n.Addr()), c.do(ctx, nil, steps)); err != nil {
 			t.Fatalf("%T: %v", n, err)
 		}
 		return c.output
 	}
 	got, want := say(ours), say(kafka)
 	for _, s := range steps {
-		same := got[s.name] == want[s.name] && !strings.HasPrefix(want[s.name], "(") // "(" marks an unexpected exit status
+		// "(" marks an unexpected exit status
+		same := got[s.name] == want[s.name] && !strings.HasPrefix(want[s.name], "(")
 		if results.add("kafka-tools", "same-"+s.name, same); !same {
 			t.Errorf("%s:\n--- Apache Kafka\n%s\n--- Stele\n%s", s.name, want[s.name], got[s.name])
 		}

@@ -198,7 +198,10 @@ func (d *driver) produce(ctx context.Context, b batch) error {
 }
 
 func (d *driver) consume(ctx context.Context, q query) ([]record, error) {
-	r := request{Op: "consume", Topic: q.topic, Count: q.count, MaxBytes: q.maxBytes, Config: map[string]string{"isolation.level": "read_uncommitted"}}
+	r := request{
+		Op: "consume", Topic: q.topic, Count: q.count, MaxBytes: q.maxBytes,
+		Config: map[string]string{"isolation.level": "read_uncommitted"},
+	}
 	if q.committed {
 		r.Config["isolation.level"] = "read_committed"
 	}

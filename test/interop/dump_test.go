@@ -100,7 +100,8 @@ func TestDump(t *testing.T) {
 	})
 	check("metadata-log", func() error {
 		out, err := d.dump(ctx, d.files["metadata"], "--cluster-metadata-decoder", "--deep-iteration")
-		for _, w := range []string{`"type":"TOPIC_RECORD","version":0,"data":{"name":"dump-zstd"`, `"type":"REGISTER_BROKER_RECORD"`,
+		for _, w := range []string{`"type":"TOPIC_RECORD","version":0,"data":{"name":"dump-zstd"`,
+			`"type":"REGISTER_BROKER_RECORD"`,
 			`"type":"REMOVE_TOPIC_RECORD"`, `"type":"PRODUCER_IDS_RECORD"`, `LeaderChange`} {
 			if err == nil && !strings.Contains(out, w) {
 				err = fmt.Errorf("no %s in the metadata log", w)
@@ -129,7 +130,10 @@ func TestDump(t *testing.T) {
 	}
 	checkServed("transactions", func() error {
 		out, err := d.dump(ctx, d.files["transactions"], "--transaction-log-decoder", "--deep-iteration")
-		for _, w := range []string{`"transactionalId":"dump-tx"`, `"transactionStatus":"CompleteAbort"`, `"transactionStatus":"CompleteCommit"`} {
+		for _, w := range []string{
+			`"transactionalId":"dump-tx"`, `"transactionStatus":"CompleteAbort"`,
+			`"transactionStatus":"CompleteCommit"`,
+		} {
 			if err == nil && !strings.Contains(out, w) {
 				err = fmt.Errorf("no %s in __transaction_state", w)
 			}
@@ -224,12 +228,16 @@ func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string
 		want["dump-tx"] += len(b.records)
 	}
 	for _, c := range s.clients {
-		if err := c.produce(ctx, batch{topic: "dump-clients", codec: "lz4", records: plainRecords(c.name())}); err != nil {
+		if err := c.produce(ctx, batch{
+			topic: "dump-clients", codec: "lz4", records: plainRecords(c.name()),
+		}); err != nil {
 			return nil, fmt.Errorf("%s: %w", c.name(), err)
 		}
 		want["dump-clients"] += len(plainRecords(c.name()))
 		// Every client's share is more than half a segment, so that each of them sees a roll.
-		if err := c.produce(ctx, batch{topic: "dump-rolls", codec: "none", records: largeRecords(c.name())}); err != nil {
+		if err := c.produce(ctx, batch{
+			topic: "dump-rolls", codec: "none", records: largeRecords(c.name()),
+		}); err != nil {
 			return nil, fmt.Errorf("%s: %w", c.name(), err)
 		}
 		if _, limited := limits[c.name()]["transaction-abort"]; limited {
@@ -250,7 +258,9 @@ func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string
 	}
 	defer cl.Close()
 	adm := kadm.NewClient(cl)
-	if err := f.produce(ctx, batch{topic: "dump-deleted", codec: "none", records: plainRecords("deleted")}); err != nil {
+	if err := f.produce(ctx, batch{
+		topic: "dump-deleted", codec: "none", records: plainRecords("deleted"),
+	}); err != nil {
 		return nil, err
 	}
 	cut := kadm.Offsets{}
@@ -287,7 +297,9 @@ func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string
 func largeRecords(by string) []record {
 	var out []record
 	for i := range 140 {
-		out = append(out, record{Key: fmt.Appendf(nil, "%s-%d", by, i), Value: []byte(strings.Repeat(string(rune('a'+i%26)), 5000))})
+		out = append(out, record{
+			Key: fmt.Appendf(nil, "%s-%d", by, i), Value: []byte(strings.Repeat(string(rune('a'+i%26)), 5000)),
+		})
 	}
 	return out
 }
@@ -334,7 +346,9 @@ func (d *dumper) find() error {
 	if err != nil {
 		return err
 	}
-	kinds := []string{"log", "index", "timeindex", "snapshot", "metadata", "checkpoint", "offsets", "txnindex", "transactions"}
+	kinds := []string{
+		"log", "index", "timeindex", "snapshot", "metadata", "checkpoint", "offsets", "txnindex", "transactions",
+	}
 	for _, kind := range kinds {
 		if len(d.files[kind]) == 0 {
 			d.t.Errorf("the workload left no file of kind %s in %s", kind, d.dir)
@@ -344,7 +358,8 @@ func (d *dumper) find() error {
 }
 
 // complaint matches DumpLogSegments output that indicates a bad file.
-var complaint = regexp.MustCompile(`(?i)mismatch|non-consecutive|out of order|invalid bytes|isvalid: false|exception|could not|failed|corrupt|error at`)
+var complaint = regexp.MustCompile(
+	`(?i)mismatch|non-consecutive|out of order|invalid bytes|isvalid: false|exception|could not|failed|corrupt|error at`)
 
 // dump runs the tool over files and returns what it printed. A complaint is an error, and so is a file that it
 // did not read.
@@ -356,7 +371,9 @@ func (d *dumper) dump(ctx context.Context, files []string, flags ...string) (str
 	if err != nil {
 		return "", err
 	}
-	cmd := exec.CommandContext(ctx, script, append([]string{"tool", "DumpLogSegments", "--files", strings.Join(files, ",")}, flags...)...)
+	cmd := exec.CommandContext(ctx, script, append([]string{
+		"tool", "DumpLogSegments", "--files", strings.Join(files, ","),
+	}, flags...)...)
 	cmd.Dir = d.dir
 	var output, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &output, &errs

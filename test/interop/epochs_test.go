@@ -38,8 +38,11 @@ type epochProbe struct {
 }
 
 func newEpochProbe(t *testing.T, addr string) epochProbe {
-	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(historyTopic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.MetadataMinAge(10*time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }), kgo.UnknownTopicRetries(-1))
+	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(historyTopic),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(10*time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration {
+			return 20 * time.Millisecond
+		}), kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +61,8 @@ func (h epochProbe) elect(ctx context.Context, replicas ...int32) error {
 		_, elected := h.admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, nil)
 		md, err := h.admin.Metadata(ctx, historyTopic)
 		for id := range int32(historyPartitions) {
-			if p := md.Topics[historyTopic].Partitions[id]; p.Leader != replicas[0] || !slices.Equal(p.Replicas, replicas) {
+			if p := md.Topics[historyTopic].Partitions[id]; p.Leader != replicas[0] ||
+				!slices.Equal(p.Replicas, replicas) {
 				err = fmt.Errorf("partition %d is led by %d of %v", id, p.Leader, p.Replicas)
 			}
 		}
@@ -69,7 +73,9 @@ func (h epochProbe) elect(ctx context.Context, replicas ...int32) error {
 // write alternates leadership between two brokers. Some epochs are empty, and timestamps are not monotonic. Only node 1
 // remains at the end.
 func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
-	settings := map[string]*string{"retention.ms": new("-1"), "segment.ms": new("80"), "index.interval.bytes": new("100")}
+	settings := map[string]*string{
+		"retention.ms": new("-1"), "segment.ms": new("80"), "index.interval.bytes": new("100"),
+	}
 	if _, err := h.admin.CreateTopic(ctx, historyPartitions, 2, settings, historyTopic); err != nil {
 		return err
 	}
@@ -84,7 +90,10 @@ func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
 			if partition == 1 { // in order: see the wait below
 				ms = int32(len(records) / 2)
 			}
-			records = append(records, &kgo.Record{Partition: partition, Value: make([]byte, 100), Timestamp: time.UnixMilli(historyBegins + int64(10*reign+ms))})
+			records = append(records, &kgo.Record{
+				Partition: partition, Value: make([]byte, 100),
+				Timestamp: time.UnixMilli(historyBegins + int64(10*reign+ms)),
+			})
 		}
 		if err := h.client.ProduceSync(ctx, records...).FirstErr(); err != nil {
 			return err
@@ -99,8 +108,8 @@ func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
 	if err := errors.Join(err, h.elect(ctx, 1), second.Stop()); err != nil {
 		return err
 	}
-	// Kafka searches only the first segment that has a time late enough, and finds nothing if those records are below the
-	// log start (docs/reference/differences.md). That ends when its retention has removed such segments.
+	// Kafka searches only the first segment that has a time late enough, and finds nothing if those records are below
+	// the log start (docs/reference/differences.md). That ends when its retention has removed such segments.
 	err = eventually(ctx, func() error {
 		first, err := h.admin.ListOffsetsAfterMilli(ctx, 1, historyTopic)
 		return errors.Join(err, unless(first[historyTopic][1].Offset == 77, first))
@@ -135,25 +144,32 @@ func (h epochProbe) query(ctx context.Context) (responses map[string]string, err
 			for _, current := range []int32{-1, epoch} {
 				req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 				req.ReplicaID, req.Topics = -1, []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: historyTopic,
-					Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{{Partition: p, CurrentLeaderEpoch: current, LeaderEpoch: epoch}}}}
+					Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{
+						{Partition: p, CurrentLeaderEpoch: current, LeaderEpoch: epoch},
+					}}}
 				resp, err := req.RequestWith(ctx, node)
 				if err != nil {
 					return nil, err
 				}
 				a := resp.Topics[0].Partitions[0]
-				responses[fmt.Sprintf("partition %d, end of epoch %d, asked in epoch %d", p, epoch, current)] = fmt.Sprintf("error %d, epoch %d, end %d", a.ErrorCode, a.LeaderEpoch, a.EndOffset)
+				responses[fmt.Sprintf("partition %d, end of epoch %d, asked in epoch %d", p, epoch,
+					current)] = fmt.Sprintf("error %d, epoch %d, end %d", a.ErrorCode, a.LeaderEpoch, a.EndOffset)
 			}
 		}
 		for _, timestamp := range timestamps {
 			req := kmsg.NewPtrListOffsetsRequest()
 			req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: historyTopic,
-				Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: p, CurrentLeaderEpoch: -1, Timestamp: timestamp}}}}
+				Partitions: []kmsg.ListOffsetsRequestTopicPartition{
+					{Partition: p, CurrentLeaderEpoch: -1, Timestamp: timestamp},
+				}}}
 			resp, err := req.RequestWith(ctx, node)
 			if err != nil {
 				return nil, err
 			}
 			a := resp.Topics[0].Partitions[0]
-			responses[fmt.Sprintf("partition %d, timestamp %d", p, timestamp)] = fmt.Sprintf("error %d, epoch %d, offset %d at %d", a.ErrorCode, a.LeaderEpoch, a.Offset, a.Timestamp)
+			responses[fmt.Sprintf("partition %d, timestamp %d", p,
+				timestamp)] = fmt.Sprintf("error %d, epoch %d, offset %d at %d", a.ErrorCode, a.LeaderEpoch, a.Offset,
+				a.Timestamp)
 		}
 	}
 	return responses, nil
@@ -179,13 +195,17 @@ func TestEpochHistoryMatchesKafka(t *testing.T) {
 	must(err)
 	var starting errgroup.Group
 	for n, own := range map[*reference.Node][]string{
-		first:  nil,
-		second: {"process.roles=broker", "node.id=2", "listeners=PLAINTEXT://" + second.Addr(), "controller.quorum.voters=1@" + first.ControllerAddr()},
+		first: nil,
+		second: {
+			"process.roles=broker", "node.id=2", "listeners=PLAINTEXT://" + second.Addr(),
+			"controller.quorum.voters=1@" + first.ControllerAddr(),
+		},
 	} {
 		t.Cleanup(n.Kill)
 		starting.Go(func() error {
-			if err := n.Format(ctx, sameClusterID, append(own, "replica.fetch.backoff.ms=20", "replica.fetch.wait.max.ms=50",
-				"log.initial.task.delay.ms=1000", "log.retention.check.interval.ms=500")...); err != nil {
+			if err := n.Format(ctx, sameClusterID,
+				append(own, "replica.fetch.backoff.ms=20", "replica.fetch.wait.max.ms=50",
+					"log.initial.task.delay.ms=1000", "log.retention.check.interval.ms=500")...); err != nil {
 				return err
 			}
 			return n.Start(ctx)

@@ -92,7 +92,9 @@ func (f franz) produce(ctx context.Context, b batch) error {
 }
 
 func fromKgo(r *kgo.Record) record {
-	out := record{Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp.UnixMilli(), Key: r.Key, Value: r.Value}
+	out := record{
+		Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp.UnixMilli(), Key: r.Key, Value: r.Value,
+	}
 	for _, h := range r.Headers {
 		out.Headers = append(out.Headers, header{h.Key, h.Value})
 	}
@@ -101,7 +103,8 @@ func fromKgo(r *kgo.Record) record {
 
 // fetchAll returns all records of a topic.
 func fetchAll(ctx context.Context, addr, topic string, committed bool) ([]*kgo.Record, error) {
-	opts := []kgo.Opt{kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+	opts := []kgo.Opt{kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchMaxWait(200 * time.Millisecond), kgo.KeepControlRecords()}
 	if committed {
 		opts = append(opts, kgo.FetchIsolationLevel(kgo.ReadCommitted()))

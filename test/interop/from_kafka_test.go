@@ -216,7 +216,8 @@ func (x *takeoverTest) carryOn(addr string) error {
 		return err
 	}
 	defer cl.Close()
-	if base, err := kafka.Send(x.ctx, cl, "idempotent", x.at, x.at.LastBase, "first", "second"); err != nil || base != x.at.LastOffset {
+	if base, err := kafka.Send(x.ctx, cl, "idempotent", x.at, x.at.LastBase, "first", "second"); err != nil ||
+		base != x.at.LastOffset {
 		return fmt.Errorf("the retry of a batch came to %d instead of %d: %v", base, x.at.LastOffset, err)
 	}
 	base, err := kafka.Send(x.ctx, cl, "idempotent", x.at, x.at.Next, "first", "second")
@@ -225,11 +226,15 @@ func (x *takeoverTest) carryOn(addr string) error {
 	}
 	x.at.LastBase, x.at.LastOffset, x.at.Next = x.at.Next, base, x.at.Next+2
 	for _, codec := range codecs {
-		if err := (franz{addr}).produce(x.ctx, batch{topic: "codecs", codec: codec, records: plainRecords(codec)[:3]}); err != nil {
+		if err := (franz{addr}).produce(x.ctx, batch{
+			topic: "codecs", codec: codec, records: plainRecords(codec)[:3],
+		}); err != nil {
 			return err
 		}
 	}
-	if err := (franz{addr}).produce(x.ctx, batch{topic: "compacted", codec: "gzip", records: plainRecords("compacted")[:3]}); err != nil {
+	if err := (franz{addr}).produce(x.ctx, batch{
+		topic: "compacted", codec: "gzip", records: plainRecords("compacted")[:3],
+	}); err != nil {
 		return err
 	}
 	if err := x.producers(cl); err != nil {
@@ -293,11 +298,13 @@ func (x *takeoverTest) dumps(dir string) error {
 		ext, in := filepath.Ext(path), filepath.Base(filepath.Dir(path))
 		switch {
 		case ext == ".checkpoint", ext == ".log" && strings.HasPrefix(in, "__cluster_metadata-"):
-			kinds["--cluster-metadata-decoder --deep-iteration"] = append(kinds["--cluster-metadata-decoder --deep-iteration"], path)
+			kinds["--cluster-metadata-decoder --deep-iteration"] = append(
+				kinds["--cluster-metadata-decoder --deep-iteration"], path)
 		case ext == ".log" && strings.HasPrefix(in, "__consumer_offsets-"):
 			kinds["--offsets-decoder --deep-iteration"] = append(kinds["--offsets-decoder --deep-iteration"], path)
 		case ext == ".log" && strings.HasPrefix(in, "__transaction_state-"):
-			kinds["--transaction-log-decoder --deep-iteration"] = append(kinds["--transaction-log-decoder --deep-iteration"], path)
+			kinds["--transaction-log-decoder --deep-iteration"] = append(
+				kinds["--transaction-log-decoder --deep-iteration"], path)
 		case ext == ".log":
 			kinds["--print-data-log --deep-iteration"] = append(kinds["--print-data-log --deep-iteration"], path)
 		case strings.HasPrefix(in, "__cluster_metadata-"): // Kafka's tool fails on preallocated indexes
@@ -315,7 +322,9 @@ func (x *takeoverTest) dumps(dir string) error {
 	}
 	files, entries := 0, 0
 	for flags, paths := range kinds {
-		args := append([]string{"tool", "DumpLogSegments", "--files", strings.Join(paths, ",")}, strings.Fields(flags)...)
+		args := append([]string{
+			"tool", "DumpLogSegments", "--files", strings.Join(paths, ","),
+		}, strings.Fields(flags)...)
 		output, err := reference.Run(x.ctx, args...)
 		if err != nil {
 			return err
@@ -329,7 +338,8 @@ func (x *takeoverTest) dumps(dir string) error {
 				byFile[at].WriteString(line)
 			}
 		}
-		shown, err := exec.Command(path, append([]string{"log", "dump", "--records", "--output", "json"}, paths...)...).Output()
+		shown, err := exec.Command(path,
+			append([]string{"log", "dump", "--records", "--output", "json"}, paths...)...).Output()
 		if err != nil {
 			return fmt.Errorf("log dump: %w", err)
 		}
@@ -382,7 +392,8 @@ func TestS030_stele_takes_over(t *testing.T) {
 	if _, err := harness.Binary(); err != nil {
 		t.Fatal(err)
 	}
-	node, err := reference.NewNode(ctx, filepath.Join(t.TempDir(), "kafka"), "", append(slices.Clone(kafka.Settings), "group.consumer.session.timeout.ms=45000")...)
+	node, err := reference.NewNode(ctx, filepath.Join(t.TempDir(), "kafka"), "",
+		append(slices.Clone(kafka.Settings), "group.consumer.session.timeout.ms=45000")...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -406,15 +417,18 @@ func TestS030_stele_takes_over(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A partition of a topic that the cluster does not know.
-	if err := os.CopyFS(filepath.Join(node.Data(), "stray-0"), os.DirFS(filepath.Join(node.Data(), "empty-0"))); err != nil {
+	if err := os.CopyFS(filepath.Join(node.Data(), "stray-0"),
+		os.DirFS(filepath.Join(node.Data(), "empty-0"))); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(node.Data(), "stray-0", "partition.metadata"), []byte("version: 0\ntopic_id: c3RyYXktdG9waWMtaWQtMQ"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(node.Data(), "stray-0", "partition.metadata"),
+		[]byte("version: 0\ntopic_id: c3RyYXktdG9waWMtaWQtMQ"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 
 	x.s = newStele(t, nil)
-	x.s.dir, x.s.port, x.s.cport, x.s.configFile = node.Data(), node.Port, node.ControllerPort, filepath.Join(t.TempDir(), "server.properties")
+	x.s.dir, x.s.port, x.s.cport, x.s.configFile =
+		node.Data(), node.Port, node.ControllerPort, filepath.Join(t.TempDir(), "server.properties")
 	if err := x.s.useKafkaConfig(node, node.Data()); err != nil {
 		t.Fatal(err)
 	}
@@ -477,7 +491,8 @@ func TestS030_stele_takes_over(t *testing.T) {
 // standalone reformats a node with a dynamic quorum (kraft.version 1), as Kafka's instructions do. The golden directory
 // covers static quorums.
 func standalone(ctx context.Context, node *reference.Node) error {
-	settings := fmt.Sprintf("controller.quorum.voters=\ncontroller.quorum.bootstrap.servers=%s\n", node.ControllerAddr())
+	settings := fmt.Sprintf("controller.quorum.voters=\ncontroller.quorum.bootstrap.servers=%s\n",
+		node.ControllerAddr())
 	for _, name := range []string{"extra.properties", "server.properties"} {
 		file := filepath.Join(node.Dir, name)
 		text, err := os.ReadFile(file)
@@ -491,7 +506,8 @@ func standalone(ctx context.Context, node *reference.Node) error {
 	if err := os.RemoveAll(node.Data()); err != nil {
 		return err
 	}
-	_, err := reference.Run(ctx, "tool", "StorageTool", "format", "--standalone", "-t", "SteleTakesOver4400000A", "-c", filepath.Join(node.Dir, "server.properties"))
+	_, err := reference.Run(ctx, "tool", "StorageTool", "format", "--standalone", "-t", "SteleTakesOver4400000A", "-c",
+		filepath.Join(node.Dir, "server.properties"))
 	return err
 }
 

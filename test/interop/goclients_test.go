@@ -22,16 +22,24 @@ func init() {
 		})
 		limits["sarama-"+version] = maps.Clone(saramaLimits)
 	}
-	limits["sarama-2.1.0"]["admin-incremental-configs"] = limit{"Kafka 2.1 had no IncrementalAlterConfigs", "version of API is not supported"}
-	limits["sarama-2.1.0"]["admin-delete-group-offset"] = limit{"Kafka 2.1 had no OffsetDelete", "version of API is not supported"}
+	limits["sarama-2.1.0"]["admin-incremental-configs"] = limit{
+		"Kafka 2.1 had no IncrementalAlterConfigs", "version of API is not supported",
+	}
+	limits["sarama-2.1.0"]["admin-delete-group-offset"] = limit{
+		"Kafka 2.1 had no OffsetDelete", "version of API is not supported",
+	}
 	drivers = append(drivers, func(addr string) (*driver, error) { return newGoClient(addr, "kafka-go", "kafka-go") })
 	limits["kafka-go"] = map[string]limit{
-		"rebalance-consumer":   {"kafka-go knows classic groups only", errCannot.Error()},
-		"transaction-commit":   {"kafka-go's Writer has no transactions", errCannot.Error()},
-		"transaction-abort":    {"kafka-go's Writer has no transactions", errCannot.Error()},
-		"write-idempotent":     {"kafka-go's Writer has no producer id", errCannot.Error()},
-		"read-committed":       {"kafka-go hands out the markers of transactions as records", "12 records instead of 6"},
-		"read-uncommitted":     {"kafka-go hands out the markers of transactions as records", "12 records instead of 9"},
+		"rebalance-consumer": {"kafka-go knows classic groups only", errCannot.Error()},
+		"transaction-commit": {"kafka-go's Writer has no transactions", errCannot.Error()},
+		"transaction-abort":  {"kafka-go's Writer has no transactions", errCannot.Error()},
+		"write-idempotent":   {"kafka-go's Writer has no producer id", errCannot.Error()},
+		"read-committed": {
+			"kafka-go hands out the markers of transactions as records", "12 records instead of 6",
+		},
+		"read-uncommitted": {
+			"kafka-go hands out the markers of transactions as records", "12 records instead of 9",
+		},
 		"read-empty":           {"kafka-go reads what is empty as null", "null instead of"},
 		"admin-delete-records": {"kafka-go has no DeleteRecords", errCannot.Error()},
 	}

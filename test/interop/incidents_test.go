@@ -46,7 +46,8 @@ func TestIncident_group_emptied_by_expiry(t *testing.T) {
 		groups, err := s.admin.ListGroups(ctx)
 		return unless(err == nil && len(groups) == 0, groups)
 	})
-	s.keep("d", s.awaitOutput(explainBilling, "the committed offset 100 was removed", "it expired", "offsets.retention.minutes (1m0s)", "group is empty"))
+	s.keep("d", s.awaitOutput(explainBilling, "the committed offset 100 was removed", "it expired",
+		"offsets.retention.minutes (1m0s)", "group is empty"))
 }
 
 func TestIncident_retention_overtook_a_commit(t *testing.T) {
@@ -57,7 +58,8 @@ func TestIncident_retention_overtook_a_commit(t *testing.T) {
 	s.retainAnHour("orders", 150)
 	s.skew = 0
 	s.write("orders", 0, 30)
-	s.keep("g", s.awaitOutput(explainBilling, "50 records from 100 to 149 were deleted before they were consumed", "(cause: retention.ms)", "value=3600000", "by client ops"))
+	s.keep("g", s.awaitOutput(explainBilling, "50 records from 100 to 149 were deleted before they were consumed",
+		"(cause: retention.ms)", "value=3600000", "by client ops"))
 }
 
 // loseWhatWasRead has an application read 120 records, of which an unclean election then replaces the last 30.
@@ -67,7 +69,8 @@ func (s *stage) loseWhatWasRead(a *application) {
 	s.awaitOutput("consume __stele_events --from earliest --stop-at-end", "the partition was created")
 	s.kill(2)
 	a.readsOnce(s.write("orders", 0, 30))
-	s.awaitOutput("consume __stele_events --from earliest --stop-at-end", "group is empty", `"topic":"orders","partition":0,"cause":"broker 2 was fenced"`)
+	s.awaitOutput("consume __stele_events --from earliest --stop-at-end", "group is empty",
+		`"topic":"orders","partition":0,"cause":"broker 2 was fenced"`)
 	s.electUncleanly(2)
 	s.write("orders", 0, 60)
 	s.start(1)
@@ -76,14 +79,17 @@ func (s *stage) loseWhatWasRead(a *application) {
 func TestIncident_unclean_election(t *testing.T) {
 	s := incident(t, 3, 1)
 	s.loseWhatWasRead(s.billing())
-	s.keep("b", s.awaitOutput(explainBilling, "the log differs from 90 on", "made broker 2 the leader, whose log ended at 90", "cost: 30 records"),
-		s.awaitOutput("partition history orders 0", "[0, 90)", "[90, 150)", "UNCLEAN", "broker 2 was fenced", "log truncated", "broker 1 caught up"))
+	s.keep("b", s.awaitOutput(explainBilling, "the log differs from 90 on",
+		"made broker 2 the leader, whose log ended at 90", "cost: 30 records"),
+		s.awaitOutput("partition history orders 0", "[0, 90)", "[90, 150)", "UNCLEAN", "broker 2 was fenced",
+			"log truncated", "broker 1 caught up"))
 }
 
 func TestIncident_epochless_commit_and_truncation(t *testing.T) {
 	s := incident(t, 3, 1)
 	s.loseWhatWasRead(s.application(s.jvm(), "billing", "orders", commitsBare))
-	s.keep("i", s.awaitOutput(explainBilling, "the commit has no leader epoch, and the log was truncated below it", "never reads the new records 90 to 119"))
+	s.keep("i", s.awaitOutput(explainBilling, "the commit has no leader epoch, and the log was truncated below it",
+		"never reads the new records 90 to 119"))
 }
 
 func TestIncident_topic_recreated(t *testing.T) {
@@ -91,13 +97,16 @@ func TestIncident_topic_recreated(t *testing.T) {
 	s.billing().readsOnce(s.write("orders", 0, 100))
 	s.recreate("orders")
 	s.write("orders", 0, 140)
-	s.keep("a", s.awaitOutput(explainBilling, "the committed offset 100 was removed", "is a new one", "DeleteTopics request", "by client ops"))
+	s.keep("a", s.awaitOutput(explainBilling, "the committed offset 100 was removed", "is a new one",
+		"DeleteTopics request", "by client ops"))
 }
 
 func TestIncident_member_removed_for_slow_polling(t *testing.T) {
 	s := incident(t, 1, 1)
 	first := s.write("orders", 0, 1)
-	apps := []*application{s.application(s.jvm(), "billing", "orders", getsStuck), s.application(nil, "shipping", "orders", getsStuck)}
+	apps := []*application{
+		s.application(s.jvm(), "billing", "orders", getsStuck), s.application(nil, "shipping", "orders", getsStuck),
+	}
 	for _, a := range apps {
 		s.commit(a.group, "orders", 0, 0)
 		a.scale(1)
@@ -111,7 +120,8 @@ func TestIncident_member_removed_for_slow_polling(t *testing.T) {
 func TestIncident_hot_partition(t *testing.T) {
 	s := incident(t, 1, 4)
 	// This member consumes 50 records of each partition.
-	member := s.connect(kgo.ClientID("billing-1"), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+	member := s.connect(kgo.ClientID("billing-1"), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"),
+		kgo.DisableAutoCommit())
 	for p := range int32(4) {
 		s.write("orders", p, 50)
 	}
@@ -120,7 +130,8 @@ func TestIncident_hot_partition(t *testing.T) {
 	}
 	s.must(member.CommitUncommittedOffsets(s.timeoutContext()))
 	s.write("orders", 2, 4950)
-	s.keep("e", s.awaitOutput(explainBilling, "1 hot-partition, 3 fine", "orders-2: 4950 records behind", "it got 5000 records", "other partitions 50 on average"))
+	s.keep("e", s.awaitOutput(explainBilling, "1 hot-partition, 3 fine", "orders-2: 4950 records behind",
+		"it got 5000 records", "other partitions 50 on average"))
 }
 
 func TestIncident_last_stable_offset_held_by_a_producer(t *testing.T) {
@@ -130,8 +141,10 @@ func TestIncident_last_stable_offset_held_by_a_producer(t *testing.T) {
 	s.must(producer.BeginTransaction())
 	s.must(producer.ProduceSync(s.timeoutContext(), &kgo.Record{Topic: "orders"}).FirstErr())
 	s.write("orders", 0, 40)
-	s.connect(kgo.ClientID("billing-1"), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
-	s.keep("h", s.awaitOutput(explainBilling, "Stable", "41 (0 stable)", `is open from 100 on (transactional id "checkout-7")`))
+	s.connect(kgo.ClientID("billing-1"), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	s.keep("h", s.awaitOutput(explainBilling, "Stable", "41 (0 stable)",
+		`is open from 100 on (transactional id "checkout-7")`))
 }
 
 // The reserve exceeds the volume's size, so the events topic is unwritable too. test/chaos fills real volumes.
@@ -139,7 +152,8 @@ func TestIncident_disk_filling(t *testing.T) {
 	s := incident(t, 1, 1)
 	s.billing().readsOnce(s.write("orders", 0, 100))
 	s.awaitOutput("config set --broker 1 log.dir.reserve.bytes=1000000000000000")
-	s.keep("c", s.awaitOutput(explainBilling, "on node 1: log directory is full", "MiB are free"), s.awaitOutput("events --warnings", "rejecting writes", "usableBytes="))
+	s.keep("c", s.awaitOutput(explainBilling, "on node 1: log directory is full", "MiB are free"),
+		s.awaitOutput("events --warnings", "rejecting writes", "usableBytes="))
 }
 
 func TestIncident_unreachable_advertised_address(t *testing.T) {
@@ -149,5 +163,6 @@ func TestIncident_unreachable_advertised_address(t *testing.T) {
 	}
 	nowhere := fmt.Sprint("127.0.0.9:", port)
 	s := incident(t, 1, 0, "advertised.listeners=PLAINTEXT://"+nowhere)
-	s.keep("f", s.awaitOutput(explainBilling, "told clients to connect to "+nowhere, "advertised.listeners"), s.awaitOutput("events", "cannot be reached", "address="+nowhere))
+	s.keep("f", s.awaitOutput(explainBilling, "told clients to connect to "+nowhere, "advertised.listeners"),
+		s.awaitOutput("events", "cannot be reached", "address="+nowhere))
 }

@@ -174,7 +174,9 @@ func parseKcat(line []byte) (record, error) {
 	if err := json.Unmarshal(line, &k); err != nil {
 		return record{}, fmt.Errorf("kcat printed %q: %w", line, err)
 	}
-	r := record{Partition: k.Partition, Offset: k.Offset, Timestamp: k.TS, Key: fromString(k.Key), Value: fromString(k.Payload)}
+	r := record{
+		Partition: k.Partition, Offset: k.Offset, Timestamp: k.TS, Key: fromString(k.Key), Value: fromString(k.Payload),
+	}
 	for i := 0; i+1 < len(k.Headers); i += 2 {
 		r.Headers = append(r.Headers, header{*k.Headers[i], fromString(k.Headers[i+1])})
 	}
@@ -230,7 +232,8 @@ func (k kcat) consume(ctx context.Context, q query) ([]record, error) {
 		}
 		var r record
 		var key, value int
-		if _, err := fmt.Sscanf(strings.TrimSpace(line), "%d %d %d %d %d", &r.Partition, &r.Offset, &r.Timestamp, &key, &value); err != nil {
+		if _, err := fmt.Sscanf(strings.TrimSpace(line), "%d %d %d %d %d", &r.Partition, &r.Offset, &r.Timestamp, &key,
+			&value); err != nil {
 			return records, fmt.Errorf("kcat printed %q: %w", line, err)
 		}
 		for _, field := range []struct {
@@ -250,7 +253,8 @@ func (k kcat) consume(ctx context.Context, q query) ([]record, error) {
 }
 
 func (k kcat) groupArgs(group string) []string {
-	return []string{"-G", group, "-J", "-q", "-u", "-X", "auto.offset.reset=earliest", "-X", "auto.commit.interval.ms=200",
+	return []string{"-G", group, "-J", "-q", "-u", "-X", "auto.offset.reset=earliest", "-X",
+		"auto.commit.interval.ms=200",
 		"-X", "session.timeout.ms=6000"}
 }
 

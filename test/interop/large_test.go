@@ -27,7 +27,10 @@ func tenMiB(by string) []record {
 	for i, b := range value {
 		value[i] = letters[b%64]
 	}
-	return []record{{Key: []byte("before"), Value: []byte("small")}, {Key: []byte(by), Value: value}, {Key: []byte("after"), Value: []byte("small")}}
+	return []record{
+		{Key: []byte("before"), Value: []byte("small")}, {Key: []byte(by), Value: value},
+		{Key: []byte("after"), Value: []byte("small")},
+	}
 }
 
 // large checks that every client can produce and consume 10 MiB records, and gets an error from a topic with a lower

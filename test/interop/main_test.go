@@ -54,7 +54,9 @@ type outcome struct {
 	adminMethods []string // Admin methods that need those features
 }
 
-var results = &outcome{passed: map[string][]string{}, failed: map[string][]string{}, cannot: map[string]map[string]string{}}
+var results = &outcome{
+	passed: map[string][]string{}, failed: map[string][]string{}, cannot: map[string]map[string]string{},
+}
 
 func (o *outcome) add(client, scenario string, ok bool) {
 	o.mu.Lock()
@@ -125,7 +127,8 @@ func (o *outcome) report() string {
 		s.WriteString(reportGaps(o.gaps))
 	}
 	if len(o.adminMethods) > 0 {
-		fmt.Fprintf(&s, "\nmethods of Kafka's Admin whose API is not served yet, tried and refused:\n%s\n", strings.Join(o.adminMethods, "\n"))
+		fmt.Fprintf(&s, "\nmethods of Kafka's Admin whose API is not served yet, tried and refused:\n%s\n",
+			strings.Join(o.adminMethods, "\n"))
 	}
 	return s.String()
 }

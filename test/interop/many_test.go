@@ -45,7 +45,8 @@ func TestManyRecords(t *testing.T) {
 			return kc.command(ctx, "-C", "-t", topic, "-o", "beginning", "-e", "-q", "-f", `%p\t%s\n`), nil
 		}},
 		{java.name(), func(ctx context.Context, topic string) (*exec.Cmd, error) {
-			return java.command(ctx, "ConsoleConsumer", "--topic", topic, "--from-beginning", "--max-messages", strconv.Itoa(many),
+			return java.command(ctx, "ConsoleConsumer", "--topic", topic, "--from-beginning", "--max-messages",
+				strconv.Itoa(many),
 				"--timeout-ms", "30000", "--formatter-property", "print.partition=true")
 		}},
 		{own.name(), func(ctx context.Context, topic string) (*exec.Cmd, error) {

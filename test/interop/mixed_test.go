@@ -60,7 +60,8 @@ func (m *mixed) client(seeds ...string) *kgo.Client {
 	if len(seeds) == 0 {
 		seeds = m.seeds
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(50*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(50*time.Millisecond),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -74,7 +75,9 @@ func (m *mixed) produce(topic string, partition int32, from, n int) error {
 	defer cl.Close()
 	var records []*kgo.Record
 	for i := range n {
-		records = append(records, &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Appendf(nil, "%s-%d record %d", topic, partition, from+i)})
+		records = append(records, &kgo.Record{
+			Topic: topic, Partition: partition, Value: fmt.Appendf(nil, "%s-%d record %d", topic, partition, from+i),
+		})
 	}
 	return cl.ProduceSync(m.ctx, records...).FirstErr()
 }
@@ -115,7 +118,8 @@ func (m *mixed) inSync(topic string, partition, leader int32, isr ...int32) erro
 		p, ok := md.Topics[topic].Partitions[partition]
 		slices.Sort(p.ISR)
 		if !ok || p.Leader != leader || !slices.Equal(p.ISR, isr) {
-			return fmt.Errorf("%s-%d: leader %d, in sync %v instead of leader %d, in sync %v", topic, partition, p.Leader, p.ISR, leader, isr)
+			return fmt.Errorf("%s-%d: leader %d, in sync %v instead of leader %d, in sync %v", topic, partition,
+				p.Leader, p.ISR, leader, isr)
 		}
 		return nil
 	})
@@ -124,7 +128,8 @@ func (m *mixed) inSync(topic string, partition, leader int32, isr ...int32) erro
 // groupReads consumes and commits a topic in a group and expects count records.
 func (m *mixed) groupReads(topic, group string, count int) error {
 	got, err := franz{m.seeds[0]}.group(m.ctx, topic, group, count)
-	for deadline := time.Now().Add(time.Minute); err != nil && strings.Contains(err.Error(), "after 0 records: unable to join group session") && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(time.Minute); err != nil &&
+		strings.Contains(err.Error(), "after 0 records: unable to join group session") && time.Now().Before(deadline); {
 		got, err = franz{m.seeds[0]}.group(m.ctx, topic, group, count) // the coordinator was not ready yet
 	}
 	if err == nil && len(got) != count {
@@ -144,7 +149,8 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	defer cancel()
 	nodes, _ := newTrio(t, ctx, func(i int, n *stele) {
 		// Take snapshots early, and replicate __consumer_offsets on both kinds of broker.
-		n.settings = append(n.settings, "metadata.log.max.record.bytes.between.snapshots=2000", "offsets.topic.replication.factor=2", "min.insync.replicas=1")
+		n.settings = append(n.settings, "metadata.log.max.record.bytes.between.snapshots=2000",
+			"offsets.topic.replication.factor=2", "min.insync.replicas=1")
 		if i > 0 {
 			n.settings = append(n.settings, "process.roles=controller", "listeners=CONTROLLER://"+n.ControllerAddr())
 		}
@@ -156,7 +162,8 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	m := &mixed{t: t, ctx: ctx, label: "kafka-broker", tools: newToolbox(t), seeds: []string{nodes[0].Addr()}}
 	at := []string{"--bootstrap-server", nodes[0].Addr()}
 	for i := range 20 {
-		if err := createTopic(ctx, nodes[0].Addr(), fmt.Sprintf("earlier-%d", i), 1, map[string]string{"retention.ms": "123456789"}); err != nil {
+		if err := createTopic(ctx, nodes[0].Addr(), fmt.Sprintf("earlier-%d", i), 1,
+			map[string]string{"retention.ms": "123456789"}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -167,7 +174,8 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	}
 	m.kafka = kafka
 	err = kafka.Format(ctx, "trio", "process.roles=broker", "node.id=10", "listeners=PLAINTEXT://"+kafka.Addr(),
-		"controller.quorum.voters="+strings.Join(voters, ","), "offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3")
+		"controller.quorum.voters="+strings.Join(voters, ","), "offsets.topic.replication.factor=2",
+		"offsets.topic.num.partitions=3")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -185,24 +193,30 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	})
 	m.check("began-from-a-snapshot", func() error {
 		found, err := filepath.Glob(filepath.Join(kafka.Data(), "__cluster_metadata-0", "*.checkpoint"))
-		found = slices.DeleteFunc(found, func(path string) bool { return strings.HasPrefix(filepath.Base(path), strings.Repeat("0", 20)) })
+		found = slices.DeleteFunc(found, func(path string) bool {
+			return strings.HasPrefix(filepath.Base(path), strings.Repeat("0", 20))
+		})
 		if err == nil && len(found) == 0 {
 			err = errors.New("no snapshot was fetched")
 		}
 		return err
 	})
 	m.check("knows-what-was-before", func() error {
-		return m.awaitOutput([]string{`retention\.ms=123456789`}, "TopicCommand", append(there, "--describe", "--topic", "earlier-7")...)
+		return m.awaitOutput([]string{`retention\.ms=123456789`}, "TopicCommand",
+			append(there, "--describe", "--topic", "earlier-7")...)
 	})
 	m.check("follows", func() error {
-		return m.awaitOutput([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand", append(there, "describe", "--replication")...)
+		return m.awaitOutput([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand",
+			append(there, "describe", "--replication")...)
 	})
 
 	m.check("creates", func() error {
-		return m.awaitOutput([]string{`Created topic led`}, "TopicCommand", append(there, "--create", "--topic", "led", "--replica-assignment", "10,10")...)
+		return m.awaitOutput([]string{`Created topic led`}, "TopicCommand",
+			append(there, "--create", "--topic", "led", "--replica-assignment", "10,10")...)
 	})
 	m.check("creates-replicated", func() error {
-		return m.awaitOutput([]string{`Created topic both`}, "TopicCommand", append(there, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
+		return m.awaitOutput([]string{`Created topic both`}, "TopicCommand",
+			append(there, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
 	})
 	m.check("refuses-as-kafka", func() error {
 		out, err := m.tools.run("TopicCommand", append(there, "--create", "--topic", "led", "--partitions", "1")...)
@@ -218,28 +232,35 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		return m.holds("led", 1, 500)
 	})
 	m.check("console-tools", func() error {
-		_, err := reference.RunIn(ctx, "", "by hand\n", "tool", "ConsoleProducer", "--bootstrap-server", kafka.Addr(), "--topic", "earlier-0")
+		_, err := reference.RunIn(ctx, "", "by hand\n", "tool", "ConsoleProducer", "--bootstrap-server", kafka.Addr(),
+			"--topic", "earlier-0")
 		if err != nil {
 			return err
 		}
-		return m.awaitOutput([]string{`(?m)^by hand$`}, "ConsoleConsumer", append(there, "--topic", "earlier-0", "--from-beginning", "--max-messages", "1", "--timeout-ms", "20000")...)
+		return m.awaitOutput([]string{`(?m)^by hand$`}, "ConsoleConsumer",
+			append(there, "--topic", "earlier-0", "--from-beginning", "--max-messages", "1", "--timeout-ms",
+				"20000")...)
 	})
 	m.check("replicates-both-ways", func() error {
 		if err := errors.Join(m.produce("both", 0, 0, 1000), m.produce("both", 1, 0, 1000)); err != nil {
 			return err
 		}
-		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.inSync("both", 1, 1, 1, 10), m.holds("both", 0, 1000), m.holds("both", 1, 1000))
+		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.inSync("both", 1, 1, 1, 10), m.holds("both", 0, 1000),
+			m.holds("both", 1, 1000))
 	})
 	m.check("groups", func() error { return m.groupReads("both", "readers", 2000) })
 	m.check("config-changes", func() error {
-		_, err := m.tools.run("ConfigCommand", append(at, "--alter", "--topic", "both", "--add-config", "max.message.bytes=765432")...)
+		_, err := m.tools.run("ConfigCommand",
+			append(at, "--alter", "--topic", "both", "--add-config", "max.message.bytes=765432")...)
 		if err != nil {
 			return err
 		}
-		return m.awaitOutput([]string{`max\.message\.bytes=765432`}, "ConfigCommand", append(there, "--describe", "--topic", "both")...)
+		return m.awaitOutput([]string{`max\.message\.bytes=765432`}, "ConfigCommand",
+			append(there, "--describe", "--topic", "both")...)
 	})
 	m.check("more-partitions", func() error {
-		_, err := m.tools.run("TopicCommand", append(at, "--alter", "--topic", "led", "--partitions", "4", "--replica-assignment", "10,10,10,10")...)
+		_, err := m.tools.run("TopicCommand",
+			append(at, "--alter", "--topic", "led", "--partitions", "4", "--replica-assignment", "10,10,10,10")...)
 		if err != nil {
 			return err
 		}
@@ -247,11 +268,13 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	})
 	m.check("reassigns", func() error {
 		plan := filepath.Join(t.TempDir(), "plan.json")
-		err := os.WriteFile(plan, []byte(`{"version":1,"partitions":[{"topic":"led","partition":1,"replicas":[1]}]}`), 0o644)
+		err := os.WriteFile(plan, []byte(`{"version":1,"partitions":[{"topic":"led","partition":1,"replicas":[1]}]}`),
+			0o644)
 		if err != nil {
 			return err
 		}
-		if _, err := m.tools.run("ReassignPartitionsCommand", append(there, "--reassignment-json-file", plan, "--execute")...); err != nil {
+		if _, err := m.tools.run("ReassignPartitionsCommand",
+			append(there, "--reassignment-json-file", plan, "--execute")...); err != nil {
 			return err
 		}
 		return errors.Join(m.inSync("led", 1, 1, 1), m.holds("led", 1, 500))
@@ -265,15 +288,19 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		}
 		n := nodes[leader[1][0]-'1']
 		n.Kill()
-		if err := m.awaitOutput([]string{`Created topic after`}, "TopicCommand", append(there, "--create", "--topic", "after", "--replica-assignment", "10")...); err != nil {
+		if err := m.awaitOutput([]string{`Created topic after`}, "TopicCommand",
+			append(there, "--create", "--topic", "after", "--replica-assignment", "10")...); err != nil {
 			return err
 		}
 		return errors.Join(m.inSync("after", 0, 10, 10), m.produce("after", 0, 0, 10), n.Start(ctx))
 	})
 	m.check("killed", func() error {
 		// If the Stele broker was the killed controller, the Kafka broker now leads every partition.
-		back := m.awaitOutput([]string{`(?m)Topic: both\s+Partition: 1\s+Leader: \d+\s+Replicas: 1,10\s+Isr: (1,10|10,1)`}, "TopicCommand", append(there, "--describe", "--topic", "both")...)
-		_, _ = m.tools.run("LeaderElectionCommand", append(there, "--election-type", "PREFERRED", "--all-topic-partitions")...)
+		back := m.awaitOutput([]string{
+			`(?m)Topic: both\s+Partition: 1\s+Leader: \d+\s+Replicas: 1,10\s+Isr: (1,10|10,1)`,
+		}, "TopicCommand", append(there, "--describe", "--topic", "both")...)
+		_, _ = m.tools.run("LeaderElectionCommand",
+			append(there, "--election-type", "PREFERRED", "--all-topic-partitions")...)
 		if err := errors.Join(back, m.inSync("both", 0, 10, 1, 10), m.inSync("both", 1, 1, 1, 10)); err != nil {
 			return err
 		}
@@ -294,7 +321,8 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		return errors.Join(m.inSync("both", 0, 1, 1, 10), m.inSync("both", 1, 1, 1, 10))
 	})
 	m.check("elects-preferred", func() error {
-		if _, err := m.tools.run("LeaderElectionCommand", append(there, "--election-type", "PREFERRED", "--topic", "both", "--partition", "0")...); err != nil {
+		if _, err := m.tools.run("LeaderElectionCommand",
+			append(there, "--election-type", "PREFERRED", "--topic", "both", "--partition", "0")...); err != nil {
 			return err
 		}
 		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.produce("both", 0, 1500, 100), m.holds("both", 0, 1600))
@@ -350,8 +378,9 @@ func sameMetadata(tools *toolbox, kafka, stele string) error {
 	return nil
 }
 
-// TestM044_stele_broker_under_a_kafka_controller: a Stele broker registers with a controller of Apache Kafka, whose features are
-// finalized at the levels that Stele serves, follows its metadata, and shares partitions with a broker of Apache Kafka.
+// TestM044_stele_broker_under_a_kafka_controller: a Stele broker registers with a controller of Apache Kafka, whose
+// features are finalized at the levels that Stele serves, follows its metadata, and shares partitions with a broker of
+// Apache Kafka.
 func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 	if onKafka() {
 		t.Skip("a broker of Stele")
@@ -366,26 +395,32 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 		kafka.FormatArgs = append(kafka.FormatArgs, "--feature", feature+".version=0")
 	}
 	const cluster = "c3RlbGUtYW5kLWthZmthQQ"
-	err = kafka.Format(ctx, cluster, "offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3", "broker.session.timeout.ms=3000",
+	err = kafka.Format(ctx, cluster, "offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3",
+		"broker.session.timeout.ms=3000",
 		"broker.heartbeat.interval.ms=500", "metadata.log.max.record.bytes.between.snapshots=2000")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(kafka.Kill)
-	m := &mixed{t: t, ctx: ctx, label: "kafka-controller", tools: newToolbox(t), kafka: kafka, seeds: []string{kafka.Addr()}}
+	m := &mixed{
+		t: t, ctx: ctx, label: "kafka-controller", tools: newToolbox(t), kafka: kafka, seeds: []string{kafka.Addr()},
+	}
 	start, done := context.WithTimeout(ctx, 90*time.Second)
 	defer done()
 	if err := kafka.Start(start); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 20 {
-		if err := createTopic(ctx, kafka.Addr(), fmt.Sprintf("earlier-%d", i), 1, map[string]string{"retention.ms": "123456789"}); err != nil {
+		if err := createTopic(ctx, kafka.Addr(), fmt.Sprintf("earlier-%d", i), 1,
+			map[string]string{"retention.ms": "123456789"}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	n := newStele(t, []string{"process.roles=broker", "node.id=10", "cluster.id=" + cluster, "broker.heartbeat.interval.ms=500",
+	n := newStele(t, []string{"process.roles=broker", "node.id=10", "cluster.id=" + cluster,
+		"broker.heartbeat.interval.ms=500",
 		"offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3", "group.initial.rebalance.delay.ms=0"})
-	n.settings = append(n.settings, "listeners=PLAINTEXT://"+n.Addr(), "controller.quorum.voters=1@"+kafka.ControllerAddr())
+	n.settings = append(n.settings, "listeners=PLAINTEXT://"+n.Addr(),
+		"controller.quorum.voters=1@"+kafka.ControllerAddr())
 	t.Cleanup(n.Kill)
 	m.check("starts", func() error { return n.Start(ctx) })
 	m.seeds = []string{n.Addr(), kafka.Addr()}
@@ -395,27 +430,33 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 			"ClusterTool", "list-endpoints", "--include-fenced-brokers", "--bootstrap-server", kafka.Addr())
 	})
 	m.check("knows-what-was-before", func() error {
-		return m.awaitOutput([]string{`retention\.ms=123456789`}, "TopicCommand", append(here, "--describe", "--topic", "earlier-7")...)
+		return m.awaitOutput([]string{`retention\.ms=123456789`}, "TopicCommand",
+			append(here, "--describe", "--topic", "earlier-7")...)
 	})
 	m.check("follows", func() error {
-		return m.awaitOutput([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand", append(here, "describe", "--replication")...)
+		return m.awaitOutput([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand",
+			append(here, "describe", "--replication")...)
 	})
 	m.check("creates", func() error {
-		return m.awaitOutput([]string{`Created topic both`}, "TopicCommand", append(here, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
+		return m.awaitOutput([]string{`Created topic both`}, "TopicCommand",
+			append(here, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
 	})
 	m.check("replicates-both-ways", func() error {
 		if err := errors.Join(m.produce("both", 0, 0, 1000), m.produce("both", 1, 0, 1000)); err != nil {
 			return err
 		}
-		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.inSync("both", 1, 1, 1, 10), m.holds("both", 0, 1000), m.holds("both", 1, 1000))
+		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.inSync("both", 1, 1, 1, 10), m.holds("both", 0, 1000),
+			m.holds("both", 1, 1000))
 	})
 	m.check("groups", func() error { return m.groupReads("both", "readers", 2000) })
 	m.check("config-changes", func() error {
-		_, err := m.tools.run("ConfigCommand", append(there, "--alter", "--topic", "both", "--add-config", "max.message.bytes=765432")...)
+		_, err := m.tools.run("ConfigCommand",
+			append(there, "--alter", "--topic", "both", "--add-config", "max.message.bytes=765432")...)
 		if err != nil {
 			return err
 		}
-		return m.awaitOutput([]string{`max\.message\.bytes=765432`}, "ConfigCommand", append(here, "--describe", "--topic", "both")...)
+		return m.awaitOutput([]string{`max\.message\.bytes=765432`}, "ConfigCommand",
+			append(here, "--describe", "--topic", "both")...)
 	})
 	m.check("killed", func() error {
 		n.Kill()
@@ -437,7 +478,8 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 			return err
 		}
 		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.produce("both", 0, 1500, 10), m.holds("both", 0, 1510),
-			m.awaitOutput([]string{`Created topic after`}, "TopicCommand", append(here, "--create", "--topic", "after", "--replica-assignment", "10")...),
+			m.awaitOutput([]string{`Created topic after`}, "TopicCommand",
+				append(here, "--create", "--topic", "after", "--replica-assignment", "10")...),
 			m.produce("after", 0, 0, 10))
 	})
 	m.check("stops-controlled", func() error {

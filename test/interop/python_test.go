@@ -24,14 +24,21 @@ func init() {
 	}
 	retriesForever["confluent-kafka-pypi"] = map[string]bool{"rebalance-consumer": true}
 	limits["kafka-python"] = map[string]limit{
-		"rebalance-consumer":  {"kafka-python knows classic groups only", errCannot.Error()},
-		"write-both-null":     {"kafka-python refuses a record without key and value", "Need at least one: key or value"},
-		"write-header-nulls":  {"kafka-python takes no header without a value", "must be (str, bytes) tuples"},
-		"admin-alter-configs": {"kafka-python sends along what the topic has, so that nothing goes back to its default", "retention.ms: 7654321 instead of 604800000"},
+		"rebalance-consumer": {"kafka-python knows classic groups only", errCannot.Error()},
+		"write-both-null": {
+			"kafka-python refuses a record without key and value", "Need at least one: key or value",
+		},
+		"write-header-nulls": {"kafka-python takes no header without a value", "must be (str, bytes) tuples"},
+		"admin-alter-configs": {
+			"kafka-python sends along what the topic has, so that nothing goes back to its default",
+			"retention.ms: 7654321 instead of 604800000",
+		},
 	}
 	limits["aiokafka"] = map[string]limit{
-		"rebalance-consumer":        {"aiokafka knows classic groups only", errCannot.Error()},
-		"write-both-null":           {"aiokafka refuses a record without key and value", "Need at least one: key or value"},
+		"rebalance-consumer": {"aiokafka knows classic groups only", errCannot.Error()},
+		"write-both-null": {
+			"aiokafka refuses a record without key and value", "Need at least one: key or value",
+		},
 		"admin-incremental-configs": {"aiokafka has AlterConfigs only", errCannot.Error()},
 		"admin-delete-group-offset": {"aiokafka has no OffsetDelete", errCannot.Error()},
 		"admin-delete-group":        {"aiokafka has no DeleteGroups", errCannot.Error()},

@@ -38,7 +38,9 @@ func (d *driver) ride(ctx context.Context) (clientLoad, error) {
 	}}
 	for protocol := range d.protocols {
 		join := request{Op: "join", Topic: r.name, Group: r.name + "-" + protocol, Member: protocol,
-			Config: map[string]string{"group.protocol": protocol, "enable.auto.commit": "true", "auto.commit.interval.ms": "200"}}
+			Config: map[string]string{
+				"group.protocol": protocol, "enable.auto.commit": "true", "auto.commit.interval.ms": "200",
+			}}
 		if _, err := d.call(ctx, join); err != nil {
 			return r, err
 		}
@@ -63,7 +65,8 @@ func (f franz) ride(ctx context.Context) (clientLoad, error) {
 	if err != nil {
 		return clientLoad{}, err
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(f.addr), kgo.DefaultProduceTopic(f.name()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(f.addr), kgo.DefaultProduceTopic(f.name()),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		return clientLoad{}, err
 	}
@@ -73,7 +76,9 @@ func (f franz) ride(ctx context.Context) (clientLoad, error) {
 	sent := 0
 	sender.Go(func() {
 		for tick := time.Tick(10 * time.Millisecond); sending.Err() == nil; <-tick {
-			cl.Produce(ctx, &kgo.Record{Partition: int32(sent % ridePartitions), Value: fmt.Append(nil, sent)}, outcome.Promise())
+			cl.Produce(ctx, &kgo.Record{
+				Partition: int32(sent % ridePartitions), Value: fmt.Append(nil, sent),
+			}, outcome.Promise())
 			sent++
 		}
 	})
@@ -90,8 +95,10 @@ func (f franz) ride(ctx context.Context) (clientLoad, error) {
 func numbered(m member) (next [ridePartitions]int64, err error) {
 	records, err := m.records()
 	for _, r := range records {
-		if want := next[r.Partition]; r.Offset != want || string(r.Value) != fmt.Sprint(want*ridePartitions+int64(r.Partition)) {
-			return next, fmt.Errorf("partition %d: record %s at offset %d, where offset %d is next", r.Partition, r.Value, r.Offset, want)
+		if want := next[r.Partition]; r.Offset != want ||
+			string(r.Value) != fmt.Sprint(want*ridePartitions+int64(r.Partition)) {
+			return next, fmt.Errorf("partition %d: record %s at offset %d, where offset %d is next", r.Partition,
+				r.Value, r.Offset, want)
 		}
 		next[r.Partition]++
 	}
@@ -124,7 +131,9 @@ func (r clientLoad) reaches(ctx context.Context, end func(partition int) int64) 
 // finish stops the producer and checks that the members consumed exactly the acknowledged records.
 func (r clientLoad) finish(ctx context.Context) (int, error) {
 	count, err := r.end()
-	err = errors.Join(err, r.reaches(ctx, func(p int) int64 { return int64((count + ridePartitions - 1 - p) / ridePartitions) }))
+	err = errors.Join(err, r.reaches(ctx, func(p int) int64 {
+		return int64((count + ridePartitions - 1 - p) / ridePartitions)
+	}))
 	for protocol, m := range r.members {
 		if records, left := m.leave(); left != nil || len(records) != count {
 			err = errors.Join(err, fmt.Errorf("%s protocol: %d records of %d: %v", protocol, len(records), count, left))
@@ -153,7 +162,8 @@ func (x *ride) stele(args ...string) {
 	x.Helper()
 	path, err := harness.Binary()
 	x.must(err)
-	if out, err := exec.CommandContext(x.ctx, path, append(args, "--bootstrap-server", x.bootstrap)...).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(x.ctx, path,
+		append(args, "--bootstrap-server", x.bootstrap)...).CombinedOutput(); err != nil {
 		x.Fatalf("stele %v: %v\n%s", args, err, out)
 	}
 }
@@ -200,7 +210,8 @@ func TestClientsRideThrough(t *testing.T) {
 	nodes, bootstrap := newTrio(t, ctx)
 	x := &ride{T: t, ctx: ctx, bootstrap: bootstrap}
 	var err error
-	x.admin, err = kadm.NewOptClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(20*time.Millisecond))
+	x.admin, err = kadm.NewOptClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+		kgo.MetadataMinAge(20*time.Millisecond))
 	x.must(err)
 	defer x.admin.Close()
 	java, err := newJava(bootstrap)
@@ -210,7 +221,8 @@ func TestClientsRideThrough(t *testing.T) {
 	x.must(err)
 	defer librdkafka.close()
 	goClient := franz{nodes[0].Addr()}
-	x.stele("topic", "create", java.name(), librdkafka.name(), goClient.name(), "--partitions", fmt.Sprint(ridePartitions), "--replication-factor", "3")
+	x.stele("topic", "create", java.name(), librdkafka.name(), goClient.name(), "--partitions",
+		fmt.Sprint(ridePartitions), "--replication-factor", "3")
 	for _, start := range []func(context.Context) (clientLoad, error){java.ride, librdkafka.ride, goClient.ride} {
 		r, err := start(ctx)
 		x.must(err)
@@ -229,7 +241,8 @@ func TestClientsRideThrough(t *testing.T) {
 	x.flows("node 2 killed")
 	x.restart(nodes[1])
 	plan := filepath.Join(t.TempDir(), "plan.json")
-	x.stele("partition", "reassign", "plan", "--drain", "1", "--replication-factor", "2", "--throttle", "10MB", "--save", plan)
+	x.stele("partition", "reassign", "plan", "--drain", "1", "--replication-factor", "2", "--throttle", "10MB",
+		"--save", plan)
 	for _, step := range []string{"execute", "undo"} {
 		x.stele("partition", "reassign", step, plan)
 		x.flows("reassign " + step)

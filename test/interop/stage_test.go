@@ -53,7 +53,9 @@ func newStage(t *testing.T, nodes ...target) *stage {
 }
 
 func stageOfThree(t *testing.T, kafka bool) *stage {
-	c, err := newThreeNodes(t.Context(), t, kafka, append([]string{"min.insync.replicas=1", "broker.session.timeout.ms=5000"}, promptRetention...)...)
+	c, err := newThreeNodes(t.Context(), t, kafka, append([]string{
+		"min.insync.replicas=1", "broker.session.timeout.ms=5000",
+	}, promptRetention...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,8 +71,10 @@ func stageOfThree(t *testing.T, kafka bool) *stage {
 }
 
 func (s *stage) connect(opts ...kgo.Opt) *kgo.Client {
-	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.MetadataMinAge(10*time.Millisecond), kgo.UnknownTopicRetries(-1), kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }))...)
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(10*time.Millisecond), kgo.UnknownTopicRetries(-1),
+		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }))...)
 	s.must(err)
 	s.t.Cleanup(client.Close)
 	return client
@@ -118,9 +122,12 @@ func unless(ok bool, found any) error {
 
 func (s *stage) create(topic string, partitions int32) {
 	s.t.Helper()
-	req, t := kmsg.NewPtrCreateTopicsRequest(), kmsg.CreateTopicsRequestTopic{Topic: topic, NumPartitions: -1, ReplicationFactor: -1}
+	req, t := kmsg.NewPtrCreateTopicsRequest(),
+		kmsg.CreateTopicsRequestTopic{Topic: topic, NumPartitions: -1, ReplicationFactor: -1}
 	for p := range partitions {
-		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: []int32{1, 2}[:min(2, len(s.nodes))]})
+		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{
+			Partition: p, Replicas: []int32{1, 2}[:min(2, len(s.nodes))],
+		})
 	}
 	req.Topics = append(req.Topics, t)
 	s.until("topic "+topic, func(ctx context.Context) error {
@@ -147,7 +154,9 @@ func (s *stage) write(topic string, partition int32, n int) (last *kgo.Record) {
 	s.t.Helper()
 	var records []*kgo.Record
 	for range n {
-		last = &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Append(nil, s.written), Timestamp: time.Now().Add(s.skew)}
+		last = &kgo.Record{
+			Topic: topic, Partition: partition, Value: fmt.Append(nil, s.written), Timestamp: time.Now().Add(s.skew),
+		}
 		records, s.written = append(records, last), s.written+1
 	}
 	s.must(s.client.ProduceSync(s.timeoutContext(), records...).FirstErr())
@@ -157,14 +166,18 @@ func (s *stage) write(topic string, partition int32, n int) (last *kgo.Record) {
 func (s *stage) commit(group, topic string, offset int64, epoch int32) {
 	s.t.Helper()
 	s.until("a commit", func(ctx context.Context) error {
-		return s.admin.CommitAllOffsets(ctx, group, kadm.Offsets{topic: {0: {Topic: topic, At: offset, LeaderEpoch: epoch}}})
+		return s.admin.CommitAllOffsets(ctx, group, kadm.Offsets{
+			topic: {0: {Topic: topic, At: offset, LeaderEpoch: epoch}},
+		})
 	})
 }
 
 func (s *stage) deleteBelow(topic string, partition int32, offset int64) {
 	s.t.Helper()
 	s.until("records to be deleted", func(ctx context.Context) error {
-		deleted, err := s.admin.DeleteRecords(ctx, kadm.Offsets{topic: {partition: {Topic: topic, Partition: partition, At: offset}}})
+		deleted, err := s.admin.DeleteRecords(ctx, kadm.Offsets{
+			topic: {partition: {Topic: topic, Partition: partition, At: offset}},
+		})
 		return cmp.Or(err, deleted.Error())
 	})
 }
@@ -172,7 +185,8 @@ func (s *stage) deleteBelow(topic string, partition int32, offset int64) {
 // retainAnHour shortens a topic's retention, and waits until its log starts at an offset.
 func (s *stage) retainAnHour(topic string, start int64) {
 	s.t.Helper()
-	_, err := s.admin.AlterTopicConfigs(s.timeoutContext(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("3600000")}}, topic)
+	_, err := s.admin.AlterTopicConfigs(s.timeoutContext(),
+		[]kadm.AlterConfig{{Name: "retention.ms", Value: new("3600000")}}, topic)
 	s.must(err)
 	s.until("retention", func(ctx context.Context) error {
 		starts, err := s.admin.ListStartOffsets(ctx, topic)
@@ -270,7 +284,8 @@ func (s *stage) awaitOutput(command string, words ...string) (transcript string)
 // keep saves transcripts in STELE_INTEROP_TRANSCRIPTS, if set.
 func (s *stage) keep(name string, transcripts ...string) {
 	if dir := os.Getenv("STELE_INTEROP_TRANSCRIPTS"); dir != "" {
-		text := strings.ReplaceAll(strings.Join(transcripts, ""), s.nodes[0].Data(), "stele-data") // the path has the test's name
+		// the path has the test's name
+		text := strings.ReplaceAll(strings.Join(transcripts, ""), s.nodes[0].Data(), "stele-data")
 		s.must(os.WriteFile(filepath.Join(dir, name+".txt"), []byte(text), 0o644))
 	}
 }
@@ -329,7 +344,8 @@ func (a *application) scale(n int) {
 	}
 	for len(a.leave) < n {
 		name := fmt.Sprintf("%s-%d", a.group, len(a.leave)+1)
-		config := map[string]string{"group.id": a.group, "client.id": name, "auto.offset.reset": "earliest", "enable.auto.commit": "false",
+		config := map[string]string{"group.id": a.group, "client.id": name, "auto.offset.reset": "earliest",
+			"enable.auto.commit":    "false",
 			"heartbeat.interval.ms": "200", "fetch.max.wait.ms": "100"}
 		if a.habit == getsStuck {
 			config["max.poll.interval.ms"] = "2000"
@@ -355,7 +371,10 @@ func (a *application) call(r request) []record {
 func (a *application) joinOurs(config map[string]string) (leave func()) {
 	var c *consumer.Consumer
 	t, processed := a.s.t, map[consumer.TopicPartition]consumer.Position{}
-	o := consumer.Options{BootstrapServers: strings.Split(a.s.bootstrap, ","), Topics: []string{a.topic}, Logger: slog.New(slog.DiscardHandler)}
+	o := consumer.Options{
+		BootstrapServers: strings.Split(a.s.bootstrap, ","), Topics: []string{a.topic},
+		Logger: slog.New(slog.DiscardHandler),
+	}
 	for name, value := range config {
 		a.s.must(o.Set(name, value))
 	}
@@ -386,9 +405,12 @@ func (a *application) joinOurs(config map[string]string) (leave func()) {
 			}
 			a.mu.Lock()
 			if r.Offset != a.next[r.Partition] {
-				t.Errorf("%s: partition %d jumped from %d to %d without an event", o.ClientID, r.Partition, a.next[r.Partition], r.Offset)
+				t.Errorf("%s: partition %d jumped from %d to %d without an event", o.ClientID, r.Partition,
+					a.next[r.Partition], r.Offset)
 			}
-			a.records, a.next[r.Partition] = append(a.records, record{Partition: r.Partition, Offset: r.Offset, Value: slices.Clone(r.Value)}), r.Offset+1
+			a.records, a.next[r.Partition] = append(a.records, record{
+				Partition: r.Partition, Offset: r.Offset, Value: slices.Clone(r.Value),
+			}), r.Offset+1
 			a.mu.Unlock()
 			at := consumer.Position{Offset: r.Offset + 1}
 			switch a.habit {
@@ -423,10 +445,13 @@ func (a *application) delivered() ([]record, []consumer.ResetEvent) {
 // reaches waits until a record has been delivered.
 func (a *application) reaches(last *kgo.Record) {
 	a.s.t.Helper()
-	a.s.until(fmt.Sprintf("%s to read offset %d of partition %d", a.group, last.Offset, last.Partition), func(context.Context) error {
-		records, resets := a.delivered()
-		return unless(slices.ContainsFunc(records, func(r record) bool { return string(r.Value) == string(last.Value) }), resets)
-	})
+	a.s.until(fmt.Sprintf("%s to read offset %d of partition %d", a.group, last.Offset, last.Partition),
+		func(context.Context) error {
+			records, resets := a.delivered()
+			return unless(slices.ContainsFunc(records, func(r record) bool {
+				return string(r.Value) == string(last.Value)
+			}), resets)
+		})
 }
 
 // readsOnce runs one member until it has a record, and stops it.

@@ -56,7 +56,8 @@ func (c steleCLI) produce(ctx context.Context, b batch) error {
 		if n < 0 {
 			n = len(rest)
 		}
-		args := []string{"produce", b.topic, "--compression", b.codec, "--partition", strconv.Itoa(int(first.Partition)),
+		args := []string{"produce", b.topic, "--compression", b.codec, "--partition",
+			strconv.Itoa(int(first.Partition)),
 			"--key-separator", steleSeparator, "--null", steleNull}
 		if b.maxBytes > 0 {
 			args = append(args, "--max-line-bytes", strconv.Itoa(b.maxBytes))
@@ -260,7 +261,8 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminResponse, e
 			}
 		}
 	case "set-group-offset":
-		err = c.runJSON(ctx, nil, "group", "reset-offsets", r.Group, "--topic", r.Topic, "--to", strconv.FormatInt(r.Offset, 10), "--execute")
+		err = c.runJSON(ctx, nil, "group", "reset-offsets", r.Group, "--topic", r.Topic, "--to",
+			strconv.FormatInt(r.Offset, 10), "--execute")
 	case "delete-group":
 		err = c.runJSON(ctx, nil, "group", "delete", r.Group)
 	case "delete-topic":

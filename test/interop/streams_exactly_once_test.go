@@ -37,7 +37,8 @@ func TestStreamsExactlyOnce(t *testing.T) {
 	states := 0
 	start := func(name, to string) *app {
 		states++
-		a := startApp(t, fmt.Sprint(name, "-", states), "streams", cp, "StreamsApp", target.Addr(), name, "lines", to, filepath.Join(t.TempDir(), fmt.Sprint(states)), "exactly_once_v2")
+		a := startApp(t, fmt.Sprint(name, "-", states), "streams", cp, "StreamsApp", target.Addr(), name, "lines", to,
+			filepath.Join(t.TempDir(), fmt.Sprint(states)), "exactly_once_v2")
 		step("start-"+name, a.awaitOutput(ctx, "RUNNING"))
 		return a
 	}
@@ -54,7 +55,8 @@ func TestStreamsExactlyOnce(t *testing.T) {
 			loud[strings.ToUpper(text)]++
 			records = append(records, record{Partition: int32(written % 2), Key: []byte(text), Value: []byte(text)})
 		}
-		if err := (franz{target.Addr()}).produce(ctx, batch{topic: "lines", codec: "none", records: records}); err != nil {
+		if err := (franz{target.Addr()}).produce(ctx,
+			batch{topic: "lines", codec: "none", records: records}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -56,7 +56,9 @@ func contentsOf(ctx context.Context, addr string) (contents, error) {
 			return c, err
 		}
 		c.commits[group] = map[string]int64{}
-		offsets.Each(func(o kadm.OffsetResponse) { c.commits[group][fmt.Sprintf("%s-%d", o.Topic, o.Partition)] = o.At })
+		offsets.Each(func(o kadm.OffsetResponse) {
+			c.commits[group][fmt.Sprintf("%s-%d", o.Topic, o.Partition)] = o.At
+		})
 	}
 	return c, nil
 }

@@ -79,7 +79,8 @@ func (b *toolbox) run(tool string, args ...string) (string, error) {
 		}
 		if status, ok := strings.CutPrefix(line, "\x1e"); ok {
 			if n, err := strconv.Atoi(strings.TrimSpace(status)); err != nil || n != 0 {
-				return text.String(), fmt.Errorf("%s %v: exit status %s\n%s", tool, args, strings.TrimSpace(status), text.String())
+				return text.String(), fmt.Errorf("%s %v: exit status %s\n%s", tool, args, strings.TrimSpace(status),
+					text.String())
 			}
 			return text.String(), nil
 		}

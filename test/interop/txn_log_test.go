@@ -49,7 +49,10 @@ func newTxnWriter(ctx context.Context, addr string) (*txnWriter, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &txnWriter{ctx: ctx, conn: conn, sequence: map[int64]int32{}, first: map[int64]int64{}, pending: map[int64][]record{}, markers: map[string]int{}}, nil
+	return &txnWriter{
+		ctx: ctx, conn: conn, sequence: map[int64]int32{}, first: map[int64]int64{}, pending: map[int64][]record{},
+		markers: map[string]int{},
+	}, nil
 }
 
 // produce appends a batch of n records, which is transactional unless id is negative.
@@ -61,7 +64,10 @@ func (w *txnWriter) produce(id int64, n int, codec batches.Codec, at int64) erro
 	b := batches.NewBuilder(o)
 	var records []record
 	for i := range n {
-		r := record{Offset: w.end + int64(i), Timestamp: at, Key: fmt.Appendf(nil, "k%d", id), Value: fmt.Appendf(nil, "offset %d", w.end+int64(i))}
+		r := record{
+			Offset: w.end + int64(i), Timestamp: at, Key: fmt.Appendf(nil, "k%d", id),
+			Value: fmt.Appendf(nil, "offset %d", w.end+int64(i)),
+		}
 		if err := b.Append(at, r.Key, r.Value, nil); err != nil {
 			return err
 		}
@@ -110,7 +116,8 @@ func (w *txnWriter) finish(id int64, commit bool) error {
 	if err != nil {
 		return err
 	}
-	if err := kerr.ErrorForCode(resp.(*kmsg.WriteTxnMarkersResponse).Markers[0].Topics[0].Partitions[0].ErrorCode); err != nil {
+	if err := kerr.ErrorForCode(
+		resp.(*kmsg.WriteTxnMarkersResponse).Markers[0].Topics[0].Partitions[0].ErrorCode); err != nil {
 		return err
 	}
 	w.ended(id, commit)
@@ -126,7 +133,9 @@ func (w *txnWriter) ended(id int64, commit bool) {
 		w.committed = append(w.committed, records...)
 		w.markers["COMMIT"]++
 	} else {
-		w.aborts = append(w.aborts, fmt.Sprintf("version: 0 producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d", id, first, w.end, min(w.stable(), w.end+1)))
+		w.aborts = append(w.aborts,
+			fmt.Sprintf("version: 0 producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d", id, first,
+				w.end, min(w.stable(), w.end+1)))
 		w.markers["ABORT"]++
 	}
 	w.end++
@@ -171,7 +180,8 @@ func (w *txnWriter) run(random *rand.Rand, hanging int64) error {
 		}
 	}
 	// A visible record just below the hanging transaction lets clients detect the end.
-	if err := errors.Join(w.produce(-1, 1, batches.None, time.Now().UnixMilli()), w.produce(hanging, 3, batches.None, time.Now().UnixMilli())); err != nil {
+	if err := errors.Join(w.produce(-1, 1, batches.None, time.Now().UnixMilli()),
+		w.produce(hanging, 3, batches.None, time.Now().UnixMilli())); err != nil {
 		return err
 	}
 	for id := range int64(4) {
@@ -191,7 +201,8 @@ func TestTransactionsInTheLog(t *testing.T) {
 	target := newTarget(t, "transaction.partition.verification.enable=false")
 	ctx, cancel := context.WithTimeout(context.Background(), 6*time.Minute)
 	defer cancel()
-	if err := createTopic(ctx, target.Addr(), txnLogTopic, 1, map[string]string{"segment.ms": "600000", "index.interval.bytes": "200"}); err != nil {
+	if err := createTopic(ctx, target.Addr(), txnLogTopic, 1,
+		map[string]string{"segment.ms": "600000", "index.interval.bytes": "200"}); err != nil {
 		t.Fatal(err)
 	}
 	w, err := newTxnWriter(ctx, target.Addr())
@@ -240,7 +251,9 @@ func TestTransactionsInTheLog(t *testing.T) {
 
 	tool := func(name string, want string, args ...string) {
 		t.Helper()
-		out, err := reference.Run(ctx, append([]string{"tool", "TransactionsCommand", "--bootstrap-server", target.Addr()}, args...)...)
+		out, err := reference.Run(ctx, append([]string{
+			"tool", "TransactionsCommand", "--bootstrap-server", target.Addr(),
+		}, args...)...)
 		if err == nil && !regexp.MustCompile(want).MatchString(out) {
 			err = fmt.Errorf("%q is not in\n%s", want, out)
 		}
@@ -251,11 +264,15 @@ func TestTransactionsInTheLog(t *testing.T) {
 	}
 	at := []string{"--topic", txnLogTopic, "--partition", "0"}
 	for id := int64(90001); id <= 90004; id++ {
-		tool("transactions-describe-ended", fmt.Sprintf(`(?m)^%d\s+2\s+%d\s+%d\s+\d{13}\s+None`, id, coordinatorTerm, w.sequence[id]-1), append([]string{"describe-producers"}, at...)...)
+		tool("transactions-describe-ended",
+			fmt.Sprintf(`(?m)^%d\s+2\s+%d\s+%d\s+\d{13}\s+None`, id, coordinatorTerm, w.sequence[id]-1),
+			append([]string{"describe-producers"}, at...)...)
 	}
-	tool("transactions-describe-hanging", fmt.Sprintf(`(?m)^%d\s+2\s+-1\s+2\s+\d{13}\s+%d`, hanging, from), append([]string{"describe-producers"}, at...)...)
+	tool("transactions-describe-hanging", fmt.Sprintf(`(?m)^%d\s+2\s+-1\s+2\s+\d{13}\s+%d`, hanging, from),
+		append([]string{"describe-producers"}, at...)...)
 	tool("transactions-abort", ``, append([]string{"abort", "--start-offset", fmt.Sprint(from)}, at...)...)
-	tool("transactions-describe-aborted", fmt.Sprintf(`(?m)^%d\s+2\s+0\s+2\s+\d{13}\s+None`, hanging), append([]string{"describe-producers"}, at...)...)
+	tool("transactions-describe-aborted", fmt.Sprintf(`(?m)^%d\s+2\s+0\s+2\s+\d{13}\s+None`, hanging),
+		append([]string{"describe-producers"}, at...)...)
 	w.ended(hanging, false)
 	read("aborted")
 	if err := w.produce(hanging, 1, batches.LZ4, time.Now().UnixMilli()); err != nil { // stays open across the shutdown
@@ -340,7 +357,9 @@ func (w *txnWriter) dumped(t *testing.T, target target) {
 			if id == 90009 {
 				term = 0 // the tool's coordinator epoch
 			}
-			line := fmt.Sprintf(`producerId: %d producerEpoch: 2 coordinatorEpoch: %d currentTxnFirstOffset: %s lastTimestamp: \d+ .*lastSequence: %d`, id, term, open, sequence-1)
+			line := fmt.Sprintf(
+				`producerId: %d producerEpoch: 2 coordinatorEpoch: %d currentTxnFirstOffset: %s lastTimestamp: \d+ .*lastSequence: %d`,
+				id, term, open, sequence-1)
 			if !regexp.MustCompile(line).MatchString(last) {
 				err = errors.Join(err, fmt.Errorf("%s is not in%s", line, last))
 			}
@@ -356,7 +375,8 @@ func (w *txnWriter) takenOver(t *testing.T, s *stele, open int64) {
 	if err := os.Symlink(s.Data(), filepath.Join(node.Dir, "data")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(node.Dir, "extra.properties"), []byte("transaction.partition.verification.enable=false\n"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(node.Dir, "extra.properties"),
+		[]byte("transaction.partition.verification.enable=false\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if err := node.Start(w.ctx); err != nil {

@@ -109,7 +109,8 @@ func TestUnserved(t *testing.T) {
 		}
 		switch {
 		case len(has) == len(g.keys) && !onKafka():
-			t.Errorf("%s: all of the keys %v are advertised now; take the row out of the table of gaps", g.capability, g.keys)
+			t.Errorf("%s: all of the keys %v are advertised now; take the row out of the table of gaps", g.capability,
+				g.keys)
 		case len(has) > 0 && len(has) < len(g.keys):
 			t.Errorf("%s: of the keys %v only %v are advertised", g.capability, g.keys, has)
 		case len(has) == 0:

@@ -37,7 +37,8 @@ var (
 func openingSentence(file *ast.File, fn *ast.FuncDecl) string {
 	comment := fn.Doc
 	for _, group := range file.Comments {
-		if comment == nil && len(fn.Body.List) > 0 && fn.Body.Pos() < group.Pos() && group.Pos() < fn.Body.List[0].Pos() {
+		if comment == nil && len(fn.Body.List) > 0 && fn.Body.Pos() < group.Pos() &&
+			group.Pos() < fn.Body.List[0].Pos() {
 			comment = group
 		}
 	}

@@ -84,7 +84,9 @@ type goPackage struct {
 func listPackages(t *testing.T, patterns ...string) []goPackage {
 	t.Helper()
 	// Include files behind build tags, whose imports must follow the layers too.
-	command := exec.Command("go", append([]string{"list", "-tags=mutants,failpoints", "-deps=false", "-json=ImportPath,Imports,Deps"}, patterns...)...)
+	command := exec.Command("go", append([]string{
+		"list", "-tags=mutants,failpoints", "-deps=false", "-json=ImportPath,Imports,Deps",
+	}, patterns...)...)
 	command.Dir = root(t)
 	output, err := command.Output()
 	if err != nil {
@@ -138,7 +140,8 @@ func TestImportsFollowTheLayers(t *testing.T) {
 		}
 		for _, imported := range p.Imports {
 			if to, ours := strings.CutPrefix(imported, module+"/"); ours && !mayImport(from, layerOf(to)) {
-				t.Errorf("%s imports %s but may import only %q; move shared code to a lower layer", dir, to, layers[from].imports)
+				t.Errorf("%s imports %s but may import only %q; move shared code to a lower layer", dir, to,
+					layers[from].imports)
 			}
 			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" {
 				t.Errorf("%s imports %s; flags and commands belong in internal/cli", dir, imported)

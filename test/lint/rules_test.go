@@ -56,14 +56,17 @@ var rules = []rule{
 	{
 		name:    "operating system in a pure room",
 		pattern: regexp.MustCompile(`^\s*(import )?(_ )?"(os|os/.*|syscall|golang.org/x/sys/.*)"`),
-		in:      func(p string) bool { return pure(p) && filepath.Base(p) != "mutant_on.go" }, // reads which bug is planted
+		// reads which bug is planted
+		in:      func(p string) bool { return pure(p) && filepath.Base(p) != "mutant_on.go" },
 		instead: "take what is needed as an argument",
 	},
 	{
-		name:    "file access past the seam",
-		pattern: regexp.MustCompile(`\bos\.(Open|OpenFile|Create|Rename|Remove|RemoveAll|Mkdir|MkdirAll|ReadFile|WriteFile|ReadDir|Stat|Truncate)\(`),
+		name: "file access past the seam",
+		pattern: regexp.MustCompile(
+			`\bos\.(Open|OpenFile|Create|Rename|Remove|RemoveAll|Mkdir|MkdirAll|ReadFile|WriteFile|ReadDir|Stat|Truncate)\(`),
 		in: func(p string) bool {
-			return !isTest(p) && under(p, "internal/log", "internal/epoch", "internal/quorum", "internal/replica", "internal/coordinator", "internal/broker", "internal/controller", "internal/metadata", "internal/group")
+			return !isTest(p) && under(p, "internal/log", "internal/epoch", "internal/quorum", "internal/replica",
+				"internal/coordinator", "internal/broker", "internal/controller", "internal/metadata", "internal/group")
 		},
 		instead: "go through vfs.FS, so that faults and crashes can be tested",
 	},
@@ -83,7 +86,9 @@ var rules = []rule{
 		name:    "protocol error codes outside server",
 		pattern: regexp.MustCompile(`"github.com/twmb/franz-go/pkg/kerr"`),
 		in: func(p string) bool {
-			return !isTest(p) && under(p, "internal") && !under(p, "internal/server", "internal/cli", "internal/broker", "internal/network", "internal/admin", "internal/node")
+			return !isTest(p) && under(p, "internal") &&
+				!under(p, "internal/server", "internal/cli", "internal/broker", "internal/network", "internal/admin",
+					"internal/node")
 		},
 		instead: "return a typed error; server's errors.go is the one table (broker reads codes that a controller sent)",
 	},

@@ -130,7 +130,9 @@ func describeRequest(kind kmsg.ConfigResourceType, name string, names ...string)
 	return req
 }
 
-func (c *client) configs(version int16, kind kmsg.ConfigResourceType, name string, names ...string) kmsg.DescribeConfigsResponseResource {
+func (c *client) configs(
+	version int16, kind kmsg.ConfigResourceType, name string, names ...string,
+) kmsg.DescribeConfigsResponseResource {
 	c.t.Helper()
 	resp := do[*kmsg.DescribeConfigsResponse](c, version, describeRequest(kind, name, names...))
 	if len(resp.Resources) != 1 {
@@ -140,7 +142,9 @@ func (c *client) configs(version int16, kind kmsg.ConfigResourceType, name strin
 }
 
 // config finds one setting.
-func (c *client) config(kind kmsg.ConfigResourceType, resource, name string) kmsg.DescribeConfigsResponseResourceConfig {
+func (c *client) config(
+	kind kmsg.ConfigResourceType, resource, name string,
+) kmsg.DescribeConfigsResponseResourceConfig {
 	c.t.Helper()
 	found := c.configs(4, kind, resource, name)
 	if found.ErrorCode != 0 {
@@ -179,7 +183,9 @@ type altered struct {
 	changes []alteration
 }
 
-func (c *client) alterAll(version int16, validateOnly bool, resources ...altered) []kmsg.IncrementalAlterConfigsResponseResource {
+func (c *client) alterAll(
+	version int16, validateOnly bool, resources ...altered,
+) []kmsg.IncrementalAlterConfigsResponseResource {
 	c.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.ValidateOnly = validateOnly
@@ -203,7 +209,9 @@ func (c *client) alter(kind kmsg.ConfigResourceType, name string, changes ...alt
 }
 
 // replace sends a non-incremental AlterConfigs request.
-func (c *client) replace(version int16, validateOnly bool, kind kmsg.ConfigResourceType, name string, settings ...string) int16 {
+func (c *client) replace(
+	version int16, validateOnly bool, kind kmsg.ConfigResourceType, name string, settings ...string,
+) int16 {
 	c.t.Helper()
 	req := kmsg.NewPtrAlterConfigsRequest()
 	req.ValidateOnly = validateOnly

@@ -80,18 +80,28 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 		target altered
 		want   int16
 	}{
-		"null":            {altered{ofTopic, tp.name, []alteration{{"retention.ms", kmsg.IncrementalAlterConfigOpSet, nil}}}, 42},
-		"null append":     {altered{ofTopic, tp.name, []alteration{{"cleanup.policy", kmsg.IncrementalAlterConfigOpAppend, nil}}}, 42},
-		"long":            {altered{ofTopic, tp.name, []alteration{set("leader.replication.throttled.replicas", long)}}, 40},
+		"null": {
+			altered{ofTopic, tp.name, []alteration{{"retention.ms", kmsg.IncrementalAlterConfigOpSet, nil}}}, 42,
+		},
+		"null append": {
+			altered{ofTopic, tp.name, []alteration{{"cleanup.policy", kmsg.IncrementalAlterConfigOpAppend, nil}}}, 42,
+		},
+		"long": {
+			altered{ofTopic, tp.name, []alteration{set("leader.replication.throttled.replicas", long)}}, 40,
+		},
 		"unknown topic":   {altered{ofTopic, tp.name + "-none", []alteration{set("retention.ms", "1")}}, 3},
 		"unknown setting": {altered{ofTopic, tp.name, []alteration{set("no.such.setting", "1")}}, 40},
 		"out of range":    {altered{ofTopic, tp.name, []alteration{set("segment.bytes", "1")}}, 40},
-		"setting twice":   {altered{ofTopic, tp.name, []alteration{set("retention.ms", "1"), set("retention.ms", "2")}}, 42},
-		"one of two bad":  {altered{ofTopic, tp.name, []alteration{set("retention.ms", "77"), set("segment.bytes", "1")}}, 40},
-		"other broker":    {altered{ofBroker, "77", []alteration{set("log.cleaner.threads", "2")}}, 42},
-		"no broker id":    {altered{ofBroker, "x", []alteration{set("log.cleaner.threads", "2")}}, 42},
-		"unknown op":      {altered{ofTopic, tp.name, []alteration{{"retention.ms", 9, kmsg.StringPtr("1")}}}, 42},
-		"unknown type":    {altered{77, "x", []alteration{set("retention.ms", "1")}}, 42},
+		"setting twice": {
+			altered{ofTopic, tp.name, []alteration{set("retention.ms", "1"), set("retention.ms", "2")}}, 42,
+		},
+		"one of two bad": {
+			altered{ofTopic, tp.name, []alteration{set("retention.ms", "77"), set("segment.bytes", "1")}}, 40,
+		},
+		"other broker": {altered{ofBroker, "77", []alteration{set("log.cleaner.threads", "2")}}, 42},
+		"no broker id": {altered{ofBroker, "x", []alteration{set("log.cleaner.threads", "2")}}, 42},
+		"unknown op":   {altered{ofTopic, tp.name, []alteration{{"retention.ms", 9, kmsg.StringPtr("1")}}}, 42},
+		"unknown type": {altered{77, "x", []alteration{set("retention.ms", "1")}}, 42},
 	} {
 		good := altered{ofTopic, tp.name + "-also", []alteration{set("retention.ms", "123456")}}
 		also := c.createTopic(tp.name+"-also", 1)
@@ -100,7 +110,8 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 				continue // this version limits strings to 32767 bytes
 			}
 			got := c.alterAll(version, false, row.target, good)
-			if len(got) != 2 || got[0].ResourceName != row.target.name || got[0].ResourceType != row.target.kind || got[0].ErrorCode != row.want || got[1].ErrorCode != 0 || got[1].ResourceName != good.name {
+			if len(got) != 2 || got[0].ResourceName != row.target.name || got[0].ResourceType != row.target.kind ||
+				got[0].ErrorCode != row.want || got[1].ErrorCode != 0 || got[1].ResourceName != good.name {
 				t.Errorf("%s v%d: %+v, want %d", name, version, got, row.want)
 			}
 			if row.want != 0 && deref(got[0].ErrorMessage) == "" {
@@ -110,21 +121,28 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 		c.wantConfig(ofTopic, good.name, "retention.ms", "123456", kmsg.ConfigSourceDynamicTopicConfig)
 		c.removeTopic(also)
 	}
-	twice := c.alterAll(1, false, altered{ofTopic, tp.name, []alteration{set("retention.ms", "1")}}, altered{ofTopic, tp.name, []alteration{set("retention.ms", "2")}})
-	if len(twice) == 0 || slices.ContainsFunc(twice, func(r kmsg.IncrementalAlterConfigsResponseResource) bool { return r.ErrorCode != 42 }) {
+	twice := c.alterAll(1, false, altered{ofTopic, tp.name, []alteration{set("retention.ms", "1")}}, altered{
+		ofTopic, tp.name, []alteration{set("retention.ms", "2")},
+	})
+	if len(twice) == 0 || slices.ContainsFunc(twice, func(r kmsg.IncrementalAlterConfigsResponseResource) bool {
+		return r.ErrorCode != 42
+	}) {
 		t.Errorf("twice: %+v", twice)
 	}
 	if code := c.alter(ofTopic, tp.name, set("retention.ms", "5"), set("max.message.bytes", "3000")); code != 0 {
 		t.Errorf("two settings: %d", code)
 	}
 	c.wantConfig(ofTopic, tp.name, "max.message.bytes", "3000", kmsg.ConfigSourceDynamicTopicConfig)
-	if code := c.alterAll(1, true, altered{ofTopic, tp.name, []alteration{unset("max.message.bytes")}})[0].ErrorCode; code != 0 {
+	if code := c.alterAll(1, true, altered{
+		ofTopic, tp.name, []alteration{unset("max.message.bytes")},
+	})[0].ErrorCode; code != 0 {
 		t.Errorf("validate only: %d", code)
 	}
 	if code := c.alter(ofTopic, tp.name, unset("retention.ms")); code != 0 {
 		t.Errorf("delete: %d", code)
 	}
-	c.wantConfig(ofTopic, tp.name, "retention.ms", deref(c.config(ofBroker, "1", "log.retention.ms").Value), c.config(ofBroker, "1", "log.retention.ms").Source)
+	c.wantConfig(ofTopic, tp.name, "retention.ms", deref(c.config(ofBroker, "1", "log.retention.ms").Value),
+		c.config(ofBroker, "1", "log.retention.ms").Source)
 	c.wantConfig(ofTopic, tp.name, "max.message.bytes", "3000", kmsg.ConfigSourceDynamicTopicConfig)
 }
 
@@ -177,7 +195,10 @@ func TestB107_dynamic_broker_settings(t *testing.T) {
 		for _, s := range c.config(ofBroker, "1", "log.retention.bytes").ConfigSynonyms {
 			sources = append(sources, s.Source)
 		}
-		if want := []kmsg.ConfigSource{kmsg.ConfigSourceDynamicBrokerConfig, kmsg.ConfigSourceDynamicDefaultBrokerConfig, kmsg.ConfigSourceStaticBrokerConfig, kmsg.ConfigSourceDefaultConfig}; !slices.Equal(sources, want) {
+		if want := []kmsg.ConfigSource{
+			kmsg.ConfigSourceDynamicBrokerConfig, kmsg.ConfigSourceDynamicDefaultBrokerConfig,
+			kmsg.ConfigSourceStaticBrokerConfig, kmsg.ConfigSourceDefaultConfig,
+		}; !slices.Equal(sources, want) {
 			t.Errorf("synonyms %v, want %v", sources, want)
 		}
 		c.alter(ofBroker, "1", unset("log.retention.bytes"))
@@ -199,11 +220,15 @@ func TestDynamicMessageLimit(t *testing.T) {
 	if code := c.alter(ofBroker, "", set("message.max.bytes", "1000")); code != 0 {
 		t.Fatalf("%d", code)
 	}
-	c.eventually("a record of 2000 bytes is refused", func() bool { return c.produce(9, tp, 0, sized(2000, 1)).ErrorCode == 10 })
+	c.eventually("a record of 2000 bytes is refused", func() bool {
+		return c.produce(9, tp, 0, sized(2000, 1)).ErrorCode == 10
+	})
 	if code := c.alter(ofBroker, "", unset("message.max.bytes")); code != 0 {
 		t.Fatalf("%d", code)
 	}
-	c.eventually("a record of 2000 bytes is taken again", func() bool { return c.produce(9, tp, 0, sized(2000, 1)).ErrorCode == 0 })
+	c.eventually("a record of 2000 bytes is taken again", func() bool {
+		return c.produce(9, tp, 0, sized(2000, 1)).ErrorCode == 0
+	})
 }
 
 func TestB105_describe_configs_by_version(t *testing.T) {
@@ -219,16 +244,20 @@ func TestB105_describe_configs_by_version(t *testing.T) {
 			t.Errorf("v%d: error %d, %d settings", version, all.ErrorCode, len(all.Configs))
 		}
 		some := c.configs(version, ofTopic, tp.name, "retention.ms", "no.such.key")
-		if len(some.Configs) != 1 || some.Configs[0].Name != "retention.ms" || some.Configs[0].Source != kmsg.ConfigSourceDynamicTopicConfig {
+		if len(some.Configs) != 1 || some.Configs[0].Name != "retention.ms" ||
+			some.Configs[0].Source != kmsg.ConfigSourceDynamicTopicConfig {
 			t.Errorf("v%d: %+v", version, some)
 		}
-		if version >= 3 && (some.Configs[0].ConfigType != kmsg.ConfigTypeLong || deref(some.Configs[0].Documentation) == "") {
+		if version >= 3 && (some.Configs[0].ConfigType != kmsg.ConfigTypeLong ||
+			deref(some.Configs[0].Documentation) == "") {
 			t.Errorf("v%d: %+v", version, some.Configs[0])
 		}
-		if s := some.Configs[0].ConfigSynonyms; len(s) < 1 || s[0].Name != "retention.ms" || s[0].Source != kmsg.ConfigSourceDynamicTopicConfig {
+		if s := some.Configs[0].ConfigSynonyms; len(s) < 1 || s[0].Name != "retention.ms" ||
+			s[0].Source != kmsg.ConfigSourceDynamicTopicConfig {
 			t.Errorf("v%d: synonyms %+v", version, s)
 		}
-		if unknown := c.configs(version, ofTopic, tp.name+"-none"); unknown.ErrorCode != 3 || len(unknown.Configs) != 0 {
+		if unknown := c.configs(version, ofTopic, tp.name+"-none"); unknown.ErrorCode != 3 ||
+			len(unknown.Configs) != 0 {
 			t.Errorf("v%d: unknown topic %+v", version, unknown)
 		}
 		if other := c.configs(version, ofBroker, "77"); other.ErrorCode != 42 {
@@ -285,14 +314,23 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 	c := start(t).dial(t)
 	tp := c.topic(1)
 	// Settings that the test overrides or whose default differs in Stele.
-	given := map[string]bool{"log.retention.ms": true, "retention.ms": true, "group.initial.rebalance.delay.ms": true, "offsets.topic.num.partitions": true}
+	given := map[string]bool{
+		"log.retention.ms": true, "retention.ms": true, "group.initial.rebalance.delay.ms": true,
+		"offsets.topic.num.partitions": true,
+	}
 	for file, resource := range map[string]struct {
 		kind kmsg.ConfigResourceType
 		name string
 		own  []string
 	}{
-		"DescribeConfigs-topic-v4.json":  {ofTopic, tp.name, nil},
-		"DescribeConfigs-broker-v4.json": {ofBroker, "1", []string{"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count", "log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes", "group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes"}},
+		"DescribeConfigs-topic-v4.json": {ofTopic, tp.name, nil},
+		"DescribeConfigs-broker-v4.json": {
+			ofBroker, "1", []string{
+				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
+				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
+				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
+			},
+		},
 	} {
 		got := map[string]kmsg.DescribeConfigsResponseResourceConfig{}
 		for _, entry := range c.configs(4, resource.kind, resource.name).Configs {
@@ -312,10 +350,13 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 			case "listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir":
 				want.ReadOnly = true
 			}
-			if int8(entry.ConfigType) != want.ConfigType || entry.ReadOnly != want.ReadOnly || entry.IsSensitive != want.IsSensitive {
-				t.Errorf("%s: type %d, read-only %t, sensitive %t; Kafka has %d, %t, %t", want.Name, entry.ConfigType, entry.ReadOnly, entry.IsSensitive, want.ConfigType, want.ReadOnly, want.IsSensitive)
+			if int8(entry.ConfigType) != want.ConfigType || entry.ReadOnly != want.ReadOnly ||
+				entry.IsSensitive != want.IsSensitive {
+				t.Errorf("%s: type %d, read-only %t, sensitive %t; Kafka has %d, %t, %t", want.Name, entry.ConfigType,
+					entry.ReadOnly, entry.IsSensitive, want.ConfigType, want.ReadOnly, want.IsSensitive)
 			}
-			if given[want.Name] || entry.Source == kmsg.ConfigSourceStaticBrokerConfig || want.Source == int8(kmsg.ConfigSourceStaticBrokerConfig) {
+			if given[want.Name] || entry.Source == kmsg.ConfigSourceStaticBrokerConfig ||
+				want.Source == int8(kmsg.ConfigSourceStaticBrokerConfig) {
 				continue
 			}
 			var synonyms, theirs []string
@@ -326,7 +367,8 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				theirs = append(theirs, s.Name)
 			}
 			if int8(entry.Source) != want.Source || !slices.Equal(synonyms, theirs) {
-				t.Errorf("%s: source %d, synonyms %v; Kafka has %d, %v", want.Name, entry.Source, synonyms, want.Source, theirs)
+				t.Errorf("%s: source %d, synonyms %v; Kafka has %d, %v", want.Name, entry.Source, synonyms, want.Source,
+					theirs)
 			}
 		}
 		for name := range got {

@@ -37,7 +37,10 @@ func newUUID() (id [16]byte) {
 func (n *node) fakeBroker(t testing.TB, id int32) *fakeBroker {
 	t.Helper()
 	cluster := do[*kmsg.DescribeClusterResponse](n.dial(t), 0, kmsg.NewPtrDescribeClusterRequest()).ClusterID
-	return &fakeBroker{client: n.controller(t), id: id, incarnation: newUUID(), dir: newUUID(), cluster: cluster, epoch: -1, listener: "127.0.0.1:1"}
+	return &fakeBroker{
+		client: n.controller(t), id: id, incarnation: newUUID(), dir: newUUID(), cluster: cluster, epoch: -1,
+		listener: "127.0.0.1:1",
+	}
 }
 
 func (s *fakeBroker) registration() *kmsg.BrokerRegistrationRequest {
@@ -71,7 +74,8 @@ func (s *fakeBroker) register() int16 {
 func (s *fakeBroker) heartbeat(offset int64, wantFence, wantShutDown bool) *kmsg.BrokerHeartbeatResponse {
 	s.t.Helper()
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
-	req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantFence, req.WantShutdown = s.id, s.epoch, offset, wantFence, wantShutDown
+	req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantFence, req.WantShutdown =
+		s.id, s.epoch, offset, wantFence, wantShutDown
 	return do[*kmsg.BrokerHeartbeatResponse](s.client, 1, req)
 }
 
@@ -139,11 +143,13 @@ func TestM003_meta_properties(t *testing.T) {
 		return values
 	}
 	first := properties()
-	if first["version"] != "1" || first["node.id"] != "1" || len(first["cluster.id"]) != 22 || len(first["directory.id"]) != 22 {
+	if first["version"] != "1" || first["node.id"] != "1" || len(first["cluster.id"]) != 22 ||
+		len(first["directory.id"]) != 22 {
 		t.Fatalf("%v", first)
 	}
 	n.restart(t)
-	if again := properties(); again["cluster.id"] != first["cluster.id"] || again["directory.id"] != first["directory.id"] {
+	if again := properties(); again["cluster.id"] != first["cluster.id"] ||
+		again["directory.id"] != first["directory.id"] {
 		t.Errorf("after a restart: %v, before %v", again, first)
 	}
 	n.stop(t)
@@ -168,7 +174,9 @@ func TestM004_foreign_directory(t *testing.T) {
 		"cluster": func(s string) string { return s },
 		"node":    func(s string) string { return strings.Replace(s, "node.id=1", "node.id=9", 1) },
 	} {
-		mixed := &node{dir: one.dir, set: []string{"log.dirs=" + one.dir + "," + two.dir, "metadata.log.dir=" + one.dir}}
+		mixed := &node{
+			dir: one.dir, set: []string{"log.dirs=" + one.dir + "," + two.dir, "metadata.log.dir=" + one.dir},
+		}
 		path := filepath.Join(two.dir, "meta.properties")
 		kept := string(two.read(t, path))
 		if err := os.WriteFile(path, []byte(change(kept)), 0o644); err != nil {
@@ -217,10 +225,12 @@ func TestM005_first_records(t *testing.T) {
 	if _, ok := all[i].record.(*metadata.EndTransactionRecord); !ok {
 		t.Fatalf("record %d is %T", i, all[i].record)
 	}
-	if c, ok := all[i+1].record.(*metadata.RegisterControllerRecord); !ok || c.ControllerID != 1 || len(c.EndPoints) != 1 {
+	if c, ok := all[i+1].record.(*metadata.RegisterControllerRecord); !ok || c.ControllerID != 1 ||
+		len(c.EndPoints) != 1 {
 		t.Errorf("%T %+v", all[i+1].record, all[i+1].record)
 	}
-	if b, ok := all[i+2].record.(*metadata.RegisterBrokerRecord); !ok || b.BrokerID != 1 || !b.Fenced || b.BrokerEpoch != all[i+2].offset {
+	if b, ok := all[i+2].record.(*metadata.RegisterBrokerRecord); !ok || b.BrokerID != 1 || !b.Fenced ||
+		b.BrokerEpoch != all[i+2].offset {
 		t.Errorf("%T %+v", all[i+2].record, all[i+2].record)
 	}
 }
@@ -264,7 +274,9 @@ func TestM016_features_in_api_versions(t *testing.T) {
 }
 
 // updateFeatures sends UpdateFeatures; kind is 1 to upgrade or 2 to downgrade.
-func (c *client) updateFeatures(version int16, validateOnly bool, kind int8, levels map[string]int16) *kmsg.UpdateFeaturesResponse {
+func (c *client) updateFeatures(
+	version int16, validateOnly bool, kind int8, levels map[string]int16,
+) *kmsg.UpdateFeaturesResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	req.TimeoutMillis, req.ValidateOnly = 10000, validateOnly
@@ -297,15 +309,19 @@ func TestM013_two_features_one_bad(t *testing.T) {
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
 		for version := int16(0); version <= 2; version++ {
 			for _, other := range []string{"transaction.version", "no.such.version"} {
-				if got := c.updateFeatures(version, false, 1, map[string]int16{"metadata.version": 33, other: 1}); got.ErrorCode != 95 || deref(got.ErrorMessage) == "" || len(got.Results) != 0 {
+				if got := c.updateFeatures(version, false, 1,
+					map[string]int16{"metadata.version": 33, other: 1}); got.ErrorCode != 95 ||
+					deref(got.ErrorMessage) == "" || len(got.Results) != 0 {
 					t.Errorf("%s v%d, with %s: %+v", name, version, other, got)
 				}
 			}
 			good := c.updateFeatures(version, version > 0, 1, map[string]int16{"metadata.version": 33})
-			if good.ErrorCode != 0 || (len(good.Results) == 1) != (version <= 1) || version <= 1 && (good.Results[0].Feature != "metadata.version" || good.Results[0].ErrorCode != 0) {
+			if good.ErrorCode != 0 || (len(good.Results) == 1) != (version <= 1) ||
+				version <= 1 && (good.Results[0].Feature != "metadata.version" || good.Results[0].ErrorCode != 0) {
 				t.Errorf("%s v%d, good: %+v", name, version, good)
 			}
-			if down := c.updateFeatures(version, false, 2, map[string]int16{"metadata.version": 32}); down.ErrorCode != 95 {
+			if down := c.updateFeatures(version, false, 2,
+				map[string]int16{"metadata.version": 32}); down.ErrorCode != 95 {
 				t.Errorf("%s v%d, down to 32: %+v", name, version, down)
 			}
 		}
@@ -343,8 +359,10 @@ func TestM018_registration_checks(t *testing.T) {
 			req := s.registration()
 			first.change(req)
 			second.change(req)
-			if resp := do[*kmsg.BrokerRegistrationResponse](s.client, 4, req); resp.ErrorCode != first.want || resp.BrokerEpoch != -1 {
-				t.Errorf("%s and %s: %d, epoch %d; want %d", first.name, second.name, resp.ErrorCode, resp.BrokerEpoch, first.want)
+			if resp := do[*kmsg.BrokerRegistrationResponse](s.client, 4, req); resp.ErrorCode != first.want ||
+				resp.BrokerEpoch != -1 {
+				t.Errorf("%s and %s: %d, epoch %d; want %d", first.name, second.name, resp.ErrorCode, resp.BrokerEpoch,
+					first.want)
 			}
 		}
 	}
@@ -364,7 +382,8 @@ func TestM018_registration_checks(t *testing.T) {
 }
 
 func TestM020_broker_epochs_are_offsets(t *testing.T) {
-	// A broker's epoch is the offset of the first record of its registration, with and without clean-up records before it; the same incarnation keeps its epoch.
+	// A broker's epoch is the offset of the first record of its registration, with and without clean-up records before
+	// it; the same incarnation keeps its epoch.
 	t.Parallel()
 	n := start(t)
 	s := n.fakeBroker(t, 77)
@@ -373,7 +392,8 @@ func TestM020_broker_epochs_are_offsets(t *testing.T) {
 	}
 	first := s.epoch
 	written := n.since(t, first)
-	if b, ok := written[0].record.(*metadata.RegisterBrokerRecord); !ok || written[0].offset != first || b.BrokerEpoch != first {
+	if b, ok := written[0].record.(*metadata.RegisterBrokerRecord); !ok || written[0].offset != first ||
+		b.BrokerEpoch != first {
 		t.Errorf("offset %d: %T", written[0].offset, written[0].record)
 	}
 	if code := s.register(); code != 0 || s.epoch != first {
@@ -464,11 +484,16 @@ func TestM019_second_incarnation(t *testing.T) {
 	s := n.fakeBroker(t, 77)
 	s.register()
 	s.heartbeat(1<<40, false, false)
-	rival := &fakeBroker{client: n.controller(t), id: 77, incarnation: newUUID(), dir: s.dir, cluster: s.cluster, listener: s.listener}
+	rival := &fakeBroker{
+		client: n.controller(t), id: 77, incarnation: newUUID(), dir: s.dir, cluster: s.cluster, listener: s.listener,
+	}
 	if code := rival.register(); code != 101 {
 		t.Errorf("while the session is valid: %d", code)
 	}
-	stranger := &fakeBroker{client: n.controller(t), id: 77, incarnation: newUUID(), dir: newUUID(), cluster: s.cluster, listener: s.listener}
+	stranger := &fakeBroker{
+		client: n.controller(t), id: 77, incarnation: newUUID(), dir: newUUID(), cluster: s.cluster,
+		listener: s.listener,
+	}
 	s.conn.Close()
 	begun := time.Now()
 	rival.eventually("the new incarnation is taken", func() bool {
@@ -540,14 +565,18 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 	old := n.fakeBroker(t, 79)
 	old.register()
 	old.heartbeat(1<<40, false, false)
-	young := &fakeBroker{client: n.controller(t), id: 79, incarnation: newUUID(), dir: old.dir, cluster: old.cluster, listener: old.listener}
+	young := &fakeBroker{
+		client: n.controller(t), id: 79, incarnation: newUUID(), dir: old.dir, cluster: old.cluster,
+		listener: old.listener,
+	}
 	old.conn.Close()
 	young.eventually("the new incarnation registers", func() bool { return young.register() == 0 })
 	if got := young.heartbeat(1<<40, false, false); got.IsFenced {
 		t.Fatalf("%+v", got)
 	}
 	young.eventually("the new incarnation is seen to be unfenced", func() bool { return !fenced(79) })
-	for deadline := time.Now().Add(1200 * time.Millisecond); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(1200 * time.Millisecond); time.Now().Before(
+		deadline); time.Sleep(50 * time.Millisecond) {
 		if fenced(79) {
 			t.Fatal("the new incarnation was fenced for the death of the old one")
 		}
@@ -582,7 +611,8 @@ func TestM053_producer_id_blocks(t *testing.T) {
 		req := kmsg.NewPtrAllocateProducerIDsRequest()
 		req.BrokerID, req.BrokerEpoch = 77, s.epoch
 		got := do[*kmsg.AllocateProducerIDsResponse](s.client, 0, req)
-		if got.ErrorCode != 0 || got.ProducerIDLen != 1000 || got.ProducerIDStart%1000 != 0 || last >= 0 && got.ProducerIDStart != last+1000 {
+		if got.ErrorCode != 0 || got.ProducerIDLen != 1000 || got.ProducerIDStart%1000 != 0 ||
+			last >= 0 && got.ProducerIDStart != last+1000 {
 			t.Errorf("%+v after %d", got, last)
 		}
 		last = got.ProducerIDStart
@@ -623,11 +653,13 @@ func TestM057_envelope(t *testing.T) {
 		"principal": {inner(7, create()), []byte{9, 9}, []byte{127, 0, 0, 1}, 97},
 		"address":   {inner(7, create()), principalOf("User", "alice"), []byte{127, 0, 0, 1, 5}, 42},
 		"fetch":     {inner(12, fetchRequest()), principalOf("User", "alice"), []byte{127, 0, 0, 1}, 42},
-		"heartbeat": {inner(1, kmsg.NewPtrBrokerHeartbeatRequest()), principalOf("User", "alice"), []byte{127, 0, 0, 1}, 42},
-		"version":   {versioned, principalOf("User", "alice"), []byte{127, 0, 0, 1}, 35},
-		"body":      {inner(7, create())[:30], principalOf("User", "alice"), []byte{127, 0, 0, 1}, 35},
-		"header":    {[]byte{0}, principalOf("User", "alice"), []byte{127, 0, 0, 1}, 35},
-		"good":      {inner(7, create()), principalOf("User", "alice"), make([]byte, 16), 0},
+		"heartbeat": {
+			inner(1, kmsg.NewPtrBrokerHeartbeatRequest()), principalOf("User", "alice"), []byte{127, 0, 0, 1}, 42,
+		},
+		"version": {versioned, principalOf("User", "alice"), []byte{127, 0, 0, 1}, 35},
+		"body":    {inner(7, create())[:30], principalOf("User", "alice"), []byte{127, 0, 0, 1}, 35},
+		"header":  {[]byte{0}, principalOf("User", "alice"), []byte{127, 0, 0, 1}, 35},
+		"good":    {inner(7, create()), principalOf("User", "alice"), make([]byte, 16), 0},
 	} {
 		req := kmsg.NewPtrEnvelopeRequest()
 		req.RequestData, req.RequestPrincipal, req.ClientHostAddress = row.data, row.principal, row.address

@@ -105,10 +105,12 @@ func TestB100_null_names_and_ids(t *testing.T) {
 		}
 	}
 	for version := int16(12); version <= 13; version++ {
-		if got := request(version, nil, tp.id); got.ErrorCode != 0 || deref(got.Topic) != tp.name || got.TopicID != tp.id || len(got.Partitions) != 1 {
+		if got := request(version, nil, tp.id); got.ErrorCode != 0 || deref(got.Topic) != tp.name ||
+			got.TopicID != tp.id || len(got.Partitions) != 1 {
 			t.Errorf("v%d by id: %+v", version, got)
 		}
-		if got := request(version, nil, [16]byte{9}); got.ErrorCode != 100 || got.Topic != nil || got.TopicID != [16]byte{9} {
+		if got := request(version, nil, [16]byte{9}); got.ErrorCode != 100 || got.Topic != nil ||
+			got.TopicID != [16]byte{9} {
 			t.Errorf("v%d unknown id: %+v", version, got)
 		}
 		if got := request(version, nil, [16]byte{}); got.ErrorCode != 42 {
@@ -131,7 +133,8 @@ func TestM058_metadata_of_one_broker(t *testing.T) {
 		req.Topics = append(req.Topics, one)
 		req.IncludeClusterAuthorizedOperations, req.IncludeTopicAuthorizedOperations = true, true
 		got := do[*kmsg.MetadataResponse](c, version, req)
-		if len(got.Brokers) != 1 || got.Brokers[0].NodeID != 1 || got.Brokers[0].Host != "127.0.0.1" || got.Brokers[0].Port == 0 || got.Brokers[0].Rack != nil {
+		if len(got.Brokers) != 1 || got.Brokers[0].NodeID != 1 || got.Brokers[0].Host != "127.0.0.1" ||
+			got.Brokers[0].Port == 0 || got.Brokers[0].Rack != nil {
 			t.Errorf("v%d brokers: %+v", version, got.Brokers)
 		}
 		if version >= 1 && got.ControllerID != 1 || version >= 2 && deref(got.ClusterID) == "" {
@@ -151,7 +154,8 @@ func TestM058_metadata_of_one_broker(t *testing.T) {
 			t.Errorf("v%d: %+v", version, got.Topics[0])
 		}
 		for _, p := range got.Topics[0].Partitions {
-			if p.ErrorCode != 0 || p.Leader != 1 || version >= 7 && p.LeaderEpoch != 0 || len(p.Replicas) != 1 || len(p.ISR) != 1 || len(p.OfflineReplicas) != 0 {
+			if p.ErrorCode != 0 || p.Leader != 1 || version >= 7 && p.LeaderEpoch != 0 || len(p.Replicas) != 1 ||
+				len(p.ISR) != 1 || len(p.OfflineReplicas) != 0 {
 				t.Errorf("v%d: %+v", version, p)
 			}
 		}
@@ -188,7 +192,8 @@ func TestB104_internal_topics_have_their_settings(t *testing.T) {
 	// Auto-creation gives __consumer_offsets compaction and the configured partition count, and never creates the
 	// transaction topic with default settings.
 	t.Parallel()
-	c := start(t, "offsets.topic.num.partitions=7", "log.retention.ms=500", "log.retention.check.interval.ms=100", "log.initial.task.delay.ms=1").dial(t)
+	c := start(t, "offsets.topic.num.partitions=7", "log.retention.ms=500", "log.retention.check.interval.ms=100",
+		"log.initial.task.delay.ms=1").dial(t)
 	got := c.named(9, true, "__consumer_offsets", "__transaction_state")
 	for _, topic := range got.Topics {
 		if topic.ErrorCode != 3 || !topic.IsInternal {
@@ -198,7 +203,9 @@ func TestB104_internal_topics_have_their_settings(t *testing.T) {
 	if there := c.awaitTopic("__consumer_offsets"); len(there.Partitions) != 7 || !there.IsInternal {
 		t.Errorf("%+v", there)
 	}
-	for name, want := range map[string]string{"cleanup.policy": "compact", "compression.type": "producer", "segment.bytes": "104857600"} {
+	for name, want := range map[string]string{
+		"cleanup.policy": "compact", "compression.type": "producer", "segment.bytes": "104857600",
+	} {
 		if value := deref(c.config(ofTopic, "__consumer_offsets", name).Value); value != want {
 			t.Errorf("%s=%s, want %s", name, value, want)
 		}
@@ -229,7 +236,8 @@ func TestDescribeCluster_every_version(t *testing.T) {
 		req := kmsg.NewPtrDescribeClusterRequest()
 		req.IncludeClusterAuthorizedOperations, req.IncludeFencedBrokers = true, true
 		got := do[*kmsg.DescribeClusterResponse](c, version, req)
-		if got.ErrorCode != 0 || got.ControllerID != 1 || len(got.Brokers) != 1 || got.Brokers[0].IsFenced || got.ClusterAuthorizedOperations != 8096 || got.ClusterID == "" {
+		if got.ErrorCode != 0 || got.ControllerID != 1 || len(got.Brokers) != 1 || got.Brokers[0].IsFenced ||
+			got.ClusterAuthorizedOperations != 8096 || got.ClusterID == "" {
 			t.Errorf("v%d: %+v", version, got)
 		}
 	}
@@ -251,7 +259,8 @@ func TestDescribeCluster_every_version(t *testing.T) {
 			}
 			continue
 		}
-		if got.ErrorCode != 0 || got.ControllerID != 1 || len(got.Brokers) != 1 || got.Brokers[0].NodeID != 1 || got.EndpointType != 2 {
+		if got.ErrorCode != 0 || got.ControllerID != 1 || len(got.Brokers) != 1 || got.Brokers[0].NodeID != 1 ||
+			got.EndpointType != 2 {
 			t.Errorf("controller v%d: %+v", version, got)
 		}
 	}
@@ -296,7 +305,8 @@ func TestM058_offline_replicas(t *testing.T) {
 			offline := func(want ...int32) bool { return version < 5 || slices.Equal(p.OfflineReplicas, want) }
 			switch *found.Topic {
 			case "alone":
-				if p.Leader != -1 || p.ErrorCode != 5 || version >= 7 && p.LeaderEpoch != 1 || len(p.ISR) > 0 || !offline(77) {
+				if p.Leader != -1 || p.ErrorCode != 5 || version >= 7 && p.LeaderEpoch != 1 || len(p.ISR) > 0 ||
+					!offline(77) {
 					t.Errorf("v%d alone: %+v", version, p)
 				}
 			case "both":
@@ -304,7 +314,8 @@ func TestM058_offline_replicas(t *testing.T) {
 				if version == 0 {
 					wantReplicas, wantCode = []int32{1}, 9
 				}
-				if p.Leader != 1 || p.ErrorCode != wantCode || !slices.Equal(p.Replicas, wantReplicas) || !slices.Equal(p.ISR, []int32{1}) || !offline(77) {
+				if p.Leader != 1 || p.ErrorCode != wantCode || !slices.Equal(p.Replicas, wantReplicas) ||
+					!slices.Equal(p.ISR, []int32{1}) || !offline(77) {
 					t.Errorf("v%d both: %+v", version, p)
 				}
 			case "elsewhere":

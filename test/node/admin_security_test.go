@@ -11,7 +11,8 @@ import (
 
 func topicACL(topic string) kmsg.CreateACLsRequestCreation {
 	one := kmsg.NewCreateACLsRequestCreation()
-	one.ResourceType, one.ResourceName, one.Principal, one.Host, one.Operation, one.PermissionType = 2, topic, "User:a", "*", 3, 3
+	one.ResourceType, one.ResourceName, one.Principal, one.Host, one.Operation, one.PermissionType =
+		2, topic, "User:a", "*", 3, 3
 	return one
 }
 
@@ -20,11 +21,14 @@ func TestM054_acls_without_an_authorizer(t *testing.T) {
 	// element in a filter or ACL closes the connection (M-054).
 	t.Parallel()
 	n := start(t)
-	for name, dial := range map[string]func() *client{"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) }} {
+	for name, dial := range map[string]func() *client{
+		"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) },
+	} {
 		c := dial()
 		describe := kmsg.NewPtrDescribeACLsRequest()
 		describe.ResourceType, describe.ResourcePatternType, describe.Operation, describe.PermissionType = 1, 1, 1, 1
-		if got := do[*kmsg.DescribeACLsResponse](c, 3, describe); got.ErrorCode != 54 || deref(got.ErrorMessage) != "No Authorizer is configured on the broker" {
+		if got := do[*kmsg.DescribeACLsResponse](c, 3, describe); got.ErrorCode != 54 ||
+			deref(got.ErrorMessage) != "No Authorizer is configured on the broker" {
 			t.Errorf("%s: describe: %+v", name, got)
 		}
 		create := kmsg.NewPtrCreateACLsRequest()
@@ -32,7 +36,8 @@ func TestM054_acls_without_an_authorizer(t *testing.T) {
 			t.Errorf("%s: create nothing: %+v", name, got)
 		}
 		create.Creations = []kmsg.CreateACLsRequestCreation{topicACL("t"), topicACL("u")}
-		if got := do[*kmsg.CreateACLsResponse](c, 3, create); len(got.Results) != 2 || got.Results[1].ErrorCode != 54 || deref(got.Results[0].ErrorMessage) != "No Authorizer is configured." {
+		if got := do[*kmsg.CreateACLsResponse](c, 3, create); len(got.Results) != 2 || got.Results[1].ErrorCode != 54 ||
+			deref(got.Results[0].ErrorMessage) != "No Authorizer is configured." {
 			t.Errorf("%s: create: %+v", name, got)
 		}
 		remove := kmsg.NewPtrDeleteACLsRequest()
@@ -58,9 +63,14 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 	n := start(t)
 	c, controller := n.dial(t), n.controller(t)
 	up := func(user string, mechanism int8, iterations int32) kmsg.AlterUserSCRAMCredentialsRequestUpsertion {
-		return kmsg.AlterUserSCRAMCredentialsRequestUpsertion{Name: user, Mechanism: mechanism, Iterations: iterations, Salt: []byte("s"), SaltedPassword: []byte("p")}
+		return kmsg.AlterUserSCRAMCredentialsRequestUpsertion{
+			Name: user, Mechanism: mechanism, Iterations: iterations, Salt: []byte("s"), SaltedPassword: []byte("p"),
+		}
 	}
-	alter := func(c *client, ups []kmsg.AlterUserSCRAMCredentialsRequestUpsertion, downs ...kmsg.AlterUserSCRAMCredentialsRequestDeletion) string {
+	alter := func(
+		c *client, ups []kmsg.AlterUserSCRAMCredentialsRequestUpsertion,
+		downs ...kmsg.AlterUserSCRAMCredentialsRequestDeletion,
+	) string {
 		req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
 		req.Upsertions, req.Deletions = ups, downs
 		out := ""
@@ -89,7 +99,9 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 		return out
 	}
 	type ups = []kmsg.AlterUserSCRAMCredentialsRequestUpsertion
-	if got := alter(c, ups{up("a", 1, 4096), up("b", 2, 4095), up("c", 7, 4096), up("", 1, 4096), up("d", 1, 4096), up("d", 2, 4096)},
+	if got := alter(c, ups{
+		up("a", 1, 4096), up("b", 2, 4095), up("c", 7, 4096), up("", 1, 4096), up("d", 1, 4096), up("d", 2, 4096),
+	},
 		kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "e", Mechanism: 1}); got != "e:91 a:0 b:93 c:33 :93 d:92 " {
 		t.Error(got)
 	}
@@ -129,17 +141,22 @@ func TestM054_tokens_over_a_plain_listener(t *testing.T) {
 	n := start(t, "delegation.token.secret.key=secret")
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
 		create := kmsg.NewPtrCreateDelegationTokenRequest()
-		create.OwnerPrincipalType, create.OwnerPrincipalName, create.MaxLifetimeMillis = kmsg.StringPtr("User"), kmsg.StringPtr("bob"), -1
-		if got := do[*kmsg.CreateDelegationTokenResponse](c, 3, create); got.ErrorCode != 64 || got.PrincipalName != "bob" || got.TokenRequesterPrincipalName != "ANONYMOUS" || got.ExpiryTimestamp != -1 {
+		create.OwnerPrincipalType, create.OwnerPrincipalName, create.MaxLifetimeMillis =
+			kmsg.StringPtr("User"), kmsg.StringPtr("bob"), -1
+		if got := do[*kmsg.CreateDelegationTokenResponse](c, 3, create); got.ErrorCode != 64 ||
+			got.PrincipalName != "bob" || got.TokenRequesterPrincipalName != "ANONYMOUS" || got.ExpiryTimestamp != -1 {
 			t.Errorf("%s: create: %+v", name, got)
 		}
-		if got := do[*kmsg.RenewDelegationTokenResponse](c, 2, kmsg.NewPtrRenewDelegationTokenRequest()); got.ErrorCode != 64 || got.ExpiryTimestamp != -1 {
+		if got := do[*kmsg.RenewDelegationTokenResponse](c, 2,
+			kmsg.NewPtrRenewDelegationTokenRequest()); got.ErrorCode != 64 || got.ExpiryTimestamp != -1 {
 			t.Errorf("%s: renew: %+v", name, got)
 		}
-		if got := do[*kmsg.ExpireDelegationTokenResponse](c, 2, kmsg.NewPtrExpireDelegationTokenRequest()); got.ErrorCode != 64 || got.ExpiryTimestamp != -1 {
+		if got := do[*kmsg.ExpireDelegationTokenResponse](c, 2,
+			kmsg.NewPtrExpireDelegationTokenRequest()); got.ErrorCode != 64 || got.ExpiryTimestamp != -1 {
 			t.Errorf("%s: expire: %+v", name, got)
 		}
-		if got := do[*kmsg.DescribeDelegationTokenResponse](c, 3, kmsg.NewPtrDescribeDelegationTokenRequest()); got.ErrorCode != 64 || len(got.TokenDetails) != 0 {
+		if got := do[*kmsg.DescribeDelegationTokenResponse](c, 3,
+			kmsg.NewPtrDescribeDelegationTokenRequest()); got.ErrorCode != 64 || len(got.TokenDetails) != 0 {
 			t.Errorf("%s: describe: %+v", name, got)
 		}
 	}
@@ -154,7 +171,8 @@ func TestUnregisterControllerOfOneNode(t *testing.T) {
 		for id, want := range map[int32]int16{1: 42, 77: 136} {
 			req := kmsg.NewPtrUnregisterControllerRequest()
 			req.ControllerID = id
-			if got := do[*kmsg.UnregisterControllerResponse](c, 0, req); got.ErrorCode != want || deref(got.ErrorMessage) == "" {
+			if got := do[*kmsg.UnregisterControllerResponse](c, 0, req); got.ErrorCode != want ||
+				deref(got.ErrorMessage) == "" {
 				t.Errorf("%s: controller %d: %+v", name, id, got)
 			}
 		}
@@ -169,14 +187,18 @@ func TestMutationQuotaOverTheWire(t *testing.T) {
 	n := start(t)
 	admin := n.dial(t)
 	limit := []quota{{"controller_mutation_rate", 2}}
-	if codes := admin.alterQuotas(1, false, quotaChange{who("client-id", "slow-broker"), limit}, quotaChange{who("client-id", "slow-controller"), limit}); !slices.Equal(codes, []int16{0, 0}) {
+	if codes := admin.alterQuotas(1, false, quotaChange{who("client-id", "slow-broker"), limit},
+		quotaChange{who("client-id", "slow-controller"), limit}); !slices.Equal(codes, []int16{0, 0}) {
 		t.Fatal(codes)
 	}
 	create := func(c *client, version int16, name string, partitions int32) (code int16, throttle int32) {
-		resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{name: name, partitions: partitions}))
+		resp := do[*kmsg.CreateTopicsResponse](c, version,
+			createRequest(false, topicSpec{name: name, partitions: partitions}))
 		return resp.Topics[0].ErrorCode, resp.ThrottleMillis
 	}
-	for name, dial := range map[string]func() *client{"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) }} {
+	for name, dial := range map[string]func() *client{
+		"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) },
+	} {
 		slow := dial()
 		slow.id = "slow-" + name
 		// The token bucket holds at most 22, so this exceeds it by at least three.

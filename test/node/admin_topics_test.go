@@ -24,21 +24,25 @@ func TestM045_create_topics(t *testing.T) {
 		topic topicSpec
 		want  int16
 	}{
-		"empty name":               {topicSpec{name: ""}, 17},
-		"dot":                      {topicSpec{name: "."}, 17},
-		"two dots":                 {topicSpec{name: ".."}, 17},
-		"too long":                 {topicSpec{name: strings.Repeat("x", 250)}, 17},
-		"bad letter":               {topicSpec{name: base + "/"}, 17},
-		"collides":                 {topicSpec{name: base + "_there"}, 17},
-		"exists":                   {topicSpec{name: base + ".there"}, 36},
-		"config value null":        {topicSpec{name: base + "-null", configs: []string{"retention.ms"}}, 40},
-		"unknown config":           {topicSpec{name: base + "-unknown", configs: []string{"no.such=1"}}, 40},
-		"config out of range":      {topicSpec{name: base + "-range", configs: []string{"segment.bytes=1"}}, 40},
-		"assignment and count":     {topicSpec{name: base + "-both", partitions: 1, factor: 1, assignments: map[int32][]int32{0: one}}, 42},
-		"broker twice":             {topicSpec{name: base + "-twice", assignments: map[int32][]int32{0: {1, 1}}}, 39},
-		"unknown broker":           {topicSpec{name: base + "-nobody", assignments: map[int32][]int32{0: {77}}}, 39},
-		"no replicas":              {topicSpec{name: base + "-none", assignments: map[int32][]int32{0: {}}}, 39},
-		"a hole":                   {topicSpec{name: base + "-hole", assignments: map[int32][]int32{0: one, 2: one}}, 39},
+		"empty name":          {topicSpec{name: ""}, 17},
+		"dot":                 {topicSpec{name: "."}, 17},
+		"two dots":            {topicSpec{name: ".."}, 17},
+		"too long":            {topicSpec{name: strings.Repeat("x", 250)}, 17},
+		"bad letter":          {topicSpec{name: base + "/"}, 17},
+		"collides":            {topicSpec{name: base + "_there"}, 17},
+		"exists":              {topicSpec{name: base + ".there"}, 36},
+		"config value null":   {topicSpec{name: base + "-null", configs: []string{"retention.ms"}}, 40},
+		"unknown config":      {topicSpec{name: base + "-unknown", configs: []string{"no.such=1"}}, 40},
+		"config out of range": {topicSpec{name: base + "-range", configs: []string{"segment.bytes=1"}}, 40},
+		"assignment and count": {
+			topicSpec{name: base + "-both", partitions: 1, factor: 1, assignments: map[int32][]int32{0: one}}, 42,
+		},
+		"broker twice":   {topicSpec{name: base + "-twice", assignments: map[int32][]int32{0: {1, 1}}}, 39},
+		"unknown broker": {topicSpec{name: base + "-nobody", assignments: map[int32][]int32{0: {77}}}, 39},
+		"no replicas":    {topicSpec{name: base + "-none", assignments: map[int32][]int32{0: {}}}, 39},
+		"a hole": {
+			topicSpec{name: base + "-hole", assignments: map[int32][]int32{0: one, 2: one}}, 39,
+		},
 		"factor 0":                 {topicSpec{name: base + "-rf0", partitions: 1, factor: 0, exact: true}, 38},
 		"factor -2":                {topicSpec{name: base + "-rf-2", partitions: 1, factor: -2, exact: true}, 38},
 		"no partitions":            {topicSpec{name: base + "-p0", partitions: 0, factor: 1, exact: true}, 37},
@@ -57,23 +61,29 @@ func TestM045_create_topics(t *testing.T) {
 			t.Errorf("%s: %d, want %d", name, codes[row.topic.name], row.want)
 		}
 		good++
-		before, after := topicSpec{name: base + "-good-" + string(rune('a'+good))}, topicSpec{name: base + "-good-" + string(rune('A'+good))}
+		before, after := topicSpec{name: base + "-good-" + string(rune('a'+good))},
+			topicSpec{name: base + "-good-" + string(rune('A'+good))}
 		codes := c.create(7, false, before, row.topic, after)
 		if codes[before.name] != 0 || codes[row.topic.name] != row.want || codes[after.name] != 0 {
 			t.Errorf("%s among good ones: %v", name, codes)
 		}
 	}
-	if codes := c.create(7, false, topicSpec{name: base + "-twice-named"}, topicSpec{name: base + "-twice-named"}); codes[base+"-twice-named"] != 42 {
+	if codes := c.create(7, false, topicSpec{name: base + "-twice-named"},
+		topicSpec{name: base + "-twice-named"}); codes[base+"-twice-named"] != 42 {
 		t.Errorf("named twice: %v", codes)
 	}
 	c.absent(base + "-twice-named")
 
-	last := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(false, topicSpec{name: "__cluster_metadata"}, topicSpec{name: base + "-d"}, topicSpec{name: base + "-d"}, topicSpec{name: base + "-last"}))
+	last := do[*kmsg.CreateTopicsResponse](c, 7,
+		createRequest(false, topicSpec{name: "__cluster_metadata"}, topicSpec{name: base + "-d"},
+			topicSpec{name: base + "-d"}, topicSpec{name: base + "-last"}))
 	if n := len(last.Topics); n != 3 || last.Topics[0].Topic != base+"-last" || last.Topics[0].ErrorCode != 0 {
 		t.Errorf("order: %+v", last.Topics)
 	}
 
-	resp := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(true, topicSpec{name: base + "-tried", partitions: 3, configs: []string{"retention.ms=5"}})).Topics[0]
+	resp := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(true, topicSpec{
+		name: base + "-tried", partitions: 3, configs: []string{"retention.ms=5"},
+	})).Topics[0]
 	if resp.ErrorCode != 0 || resp.NumPartitions != 3 || resp.ReplicationFactor != 1 || resp.TopicID == [16]byte{} {
 		t.Errorf("validate only: %+v", resp)
 	}
@@ -87,7 +97,9 @@ func TestM045_created_topics_show_their_settings(t *testing.T) {
 	c := shared(t).dial(t)
 	for version := int16(2); version <= 7; version++ {
 		name := c.freshName()
-		made := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{name: name, partitions: 2, factor: 1, configs: []string{"retention.ms=5000"}})).Topics[0]
+		made := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{
+			name: name, partitions: 2, factor: 1, configs: []string{"retention.ms=5000"},
+		})).Topics[0]
 		if made.ErrorCode != 0 {
 			t.Fatalf("v%d: %d", version, made.ErrorCode)
 		}
@@ -98,14 +110,18 @@ func TestM045_created_topics_show_their_settings(t *testing.T) {
 		if version < 5 {
 			continue
 		}
-		if made.NumPartitions != 2 || made.ReplicationFactor != 1 || len(made.Configs) == 0 || made.ConfigErrorCode != 0 {
+		if made.NumPartitions != 2 || made.ReplicationFactor != 1 || len(made.Configs) == 0 ||
+			made.ConfigErrorCode != 0 {
 			t.Errorf("v%d: %+v", version, made)
 		}
-		if !slices.IsSortedFunc(made.Configs, func(a, b kmsg.CreateTopicsResponseTopicConfig) int { return strings.Compare(a.Name, b.Name) }) {
+		if !slices.IsSortedFunc(made.Configs, func(a, b kmsg.CreateTopicsResponseTopicConfig) int {
+			return strings.Compare(a.Name, b.Name)
+		}) {
 			t.Errorf("v%d: settings are not sorted", version)
 		}
 		for _, setting := range made.Configs {
-			if setting.Name == "retention.ms" && (deref(setting.Value) != "5000" || setting.Source != int8(kmsg.ConfigSourceDynamicTopicConfig)) {
+			if setting.Name == "retention.ms" &&
+				(deref(setting.Value) != "5000" || setting.Source != int8(kmsg.ConfigSourceDynamicTopicConfig)) {
 				t.Errorf("v%d: %+v", version, setting)
 			}
 		}
@@ -167,7 +183,9 @@ func TestB102_existing_and_odd_topics(t *testing.T) {
 			c.absent(row.topic.name)
 		}
 	}
-	twice := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(false, topicSpec{name: base + "twice"}, topicSpec{name: base + "beside"}, topicSpec{name: base + "twice"}))
+	twice := do[*kmsg.CreateTopicsResponse](c, 7,
+		createRequest(false, topicSpec{name: base + "twice"}, topicSpec{name: base + "beside"},
+			topicSpec{name: base + "twice"}))
 	for _, topic := range twice.Topics {
 		if want := map[string]int16{base + "twice": 42, base + "beside": 0}[topic.Topic]; topic.ErrorCode != want {
 			t.Errorf("%s: %d, want %d", topic.Topic, topic.ErrorCode, want)
@@ -181,7 +199,8 @@ func TestM047_many_partitions(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	base := c.freshName()
-	codes := c.create(7, true, topicSpec{name: base + "a", partitions: 10001}, topicSpec{name: base + "b", partitions: 1})
+	codes := c.create(7, true, topicSpec{name: base + "a", partitions: 10001},
+		topicSpec{name: base + "b", partitions: 1})
 	if codes[base+"a"] != 44 || codes[base+"b"] != 44 {
 		t.Errorf("10001 partitions: %v", codes)
 	}
@@ -373,7 +392,8 @@ func TestB097_deletion_completes_waiting_requests(t *testing.T) {
 		t.Errorf("two deletions: %v", codes)
 	}
 	fetched := waiting.only(waiting.response(12, req, correlation).(*kmsg.FetchResponse))
-	if took := time.Since(begun); took > 10*time.Second || fetched.ErrorCode != 3 && fetched.ErrorCode != 6 && fetched.ErrorCode != 100 {
+	if took := time.Since(begun); took > 10*time.Second ||
+		fetched.ErrorCode != 3 && fetched.ErrorCode != 6 && fetched.ErrorCode != 100 {
 		t.Errorf("the fetch: error %d after %s", fetched.ErrorCode, took)
 	}
 	producers.Wait()
@@ -382,7 +402,9 @@ func TestB097_deletion_completes_waiting_requests(t *testing.T) {
 			t.Errorf("a producer ends with error %d", code)
 		}
 	}
-	c.eventually("Metadata knows of the deletion", func() bool { return c.named(12, false, tp.name).Topics[0].ErrorCode == 3 })
+	c.eventually("Metadata knows of the deletion", func() bool {
+		return c.named(12, false, tp.name).Topics[0].ErrorCode == 3
+	})
 	if p := c.produce(12, tp, 0, plain(1, 0)); p.ErrorCode != 3 {
 		t.Errorf("produce by name to a deleted topic: %d", p.ErrorCode)
 	}

@@ -107,7 +107,8 @@ func filled(req kmsg.Request, tp topic, group string) {
 		one.Partitions = append(one.Partitions, kmsg.NewAlterPartitionAssignmentsRequestTopicPartition())
 		req.Topics = append(req.Topics, one)
 	case *kmsg.ListPartitionReassignmentsRequest:
-		req.Topics = append(req.Topics, kmsg.ListPartitionReassignmentsRequestTopic{Topic: tp.name, Partitions: []int32{0}})
+		req.Topics = append(req.Topics,
+			kmsg.ListPartitionReassignmentsRequestTopic{Topic: tp.name, Partitions: []int32{0}})
 	case *kmsg.UnregisterBrokerRequest:
 		req.BrokerID = 99
 	case *kmsg.UnregisterControllerRequest:
@@ -123,7 +124,8 @@ func filled(req kmsg.Request, tp topic, group string) {
 	case *kmsg.DescribeUserSCRAMCredentialsRequest:
 		req.Users = append(req.Users, kmsg.DescribeUserSCRAMCredentialsRequestUser{Name: "nobody"})
 	case *kmsg.AlterUserSCRAMCredentialsRequest:
-		req.Deletions = append(req.Deletions, kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "nobody", Mechanism: 1})
+		req.Deletions = append(req.Deletions,
+			kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "nobody", Mechanism: 1})
 	}
 }
 

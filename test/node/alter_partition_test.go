@@ -87,7 +87,8 @@ func TestE066_alter_partition_is_checked(t *testing.T) {
 			t.Errorf("%s: %d, want %d", c.name, got, c.want)
 		}
 		if c.want == 0 && (p.LeaderEpoch != first.LeaderEpoch || p.PartitionEpoch != first.PartitionEpoch) {
-			t.Errorf("%s: epochs %d and %d became %d and %d", c.name, first.LeaderEpoch, first.PartitionEpoch, p.LeaderEpoch, p.PartitionEpoch)
+			t.Errorf("%s: epochs %d and %d became %d and %d", c.name, first.LeaderEpoch, first.PartitionEpoch,
+				p.LeaderEpoch, p.PartitionEpoch)
 		}
 	}
 }

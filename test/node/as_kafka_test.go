@@ -45,7 +45,10 @@ func TestTrailingRequestBytes(t *testing.T) {
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
-	for _, req := range []kmsg.Request{fetchRequest(at(tp, 0)), offsetsRequest(tp, -1, -1, 0), produceRequest(9, -1, tp, 0, plain(1, stamp)), kmsg.NewPtrListGroupsRequest()} {
+	for _, req := range []kmsg.Request{
+		fetchRequest(at(tp, 0)), offsetsRequest(tp, -1, -1, 0), produceRequest(9, -1, tp, 0, plain(1, stamp)),
+		kmsg.NewPtrListGroupsRequest(),
+	} {
 		version := min(req.MaxVersion(), 9)
 		c.write(sized4(append(layOut(version, req), 1, 2, 3)))
 		if _, err := c.frame(); err != nil {
@@ -79,7 +82,8 @@ func TestStaticMemberWithADynamicID(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	req := kmsg.NewPtrJoinGroupRequest()
-	req.Group, req.ProtocolType, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis = c.groupID(), "consumer", 30000, 30000
+	req.Group, req.ProtocolType, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis =
+		c.groupID(), "consumer", 30000, 30000
 	req.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte{1}}}
 	resp := do[*kmsg.JoinGroupResponse](c, 5, req)
 	if resp.ErrorCode != 79 || resp.MemberID == "" {
@@ -160,7 +164,8 @@ func TestMetadataOfOddRequests(t *testing.T) {
 		t.Errorf("twice: %+v", resp.Topics)
 	}
 	resp := request(10, named(tp.name), kmsg.MetadataRequestTopic{TopicID: tp.id})
-	if len(resp.Brokers) != 0 || resp.ClusterID != nil || resp.ControllerID != -1 || resp.Topics[0].ErrorCode != 42 || resp.Topics[1].ErrorCode != 42 {
+	if len(resp.Brokers) != 0 || resp.ClusterID != nil || resp.ControllerID != -1 || resp.Topics[0].ErrorCode != 42 ||
+		resp.Topics[1].ErrorCode != 42 {
 		t.Errorf("by id: %+v", resp)
 	}
 }
@@ -173,7 +178,9 @@ func TestMetadataOfNamesBesideIDs(t *testing.T) {
 	missing := c.groupID()
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation = true
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &other.name}, {TopicID: tp.id}, {Topic: &missing}, {TopicID: [16]byte{7}, Topic: &other.name}, {}}
+	req.Topics = []kmsg.MetadataRequestTopic{
+		{Topic: &other.name}, {TopicID: tp.id}, {Topic: &missing}, {TopicID: [16]byte{7}, Topic: &other.name}, {},
+	}
 	resp := do[*kmsg.MetadataResponse](c, 12, req)
 	if len(resp.Topics) != 2 || deref(resp.Topics[0].Topic) != tp.name || resp.Topics[0].ErrorCode != 0 ||
 		resp.Topics[1].ErrorCode != 100 || resp.Topics[1].Topic != nil {
@@ -217,7 +224,8 @@ func TestFindCoordinatorMessages(t *testing.T) {
 	if resp := do[*kmsg.FindCoordinatorResponse](c, 2, req); deref(resp.ErrorMessage) != "NONE" {
 		t.Errorf("%+v", resp)
 	}
-	if resp := do[*kmsg.FindCoordinatorResponse](c, 4, req); resp.Coordinators[0].ErrorMessage == nil || *resp.Coordinators[0].ErrorMessage != "" {
+	if resp := do[*kmsg.FindCoordinatorResponse](c, 4, req); resp.Coordinators[0].ErrorMessage == nil ||
+		*resp.Coordinators[0].ErrorMessage != "" {
 		t.Errorf("%+v", resp)
 	}
 }
@@ -235,7 +243,8 @@ func TestUpdateFeaturesCodes(t *testing.T) {
 		t.Errorf("%+v", resp)
 	}
 	req.FeatureUpdates[0].MaxVersionLevel = 33
-	if resp := do[*kmsg.UpdateFeaturesResponse](c, 1, req); resp.ErrorCode != 0 || len(resp.Results) != 1 || deref(resp.Results[0].ErrorMessage) != "NONE" {
+	if resp := do[*kmsg.UpdateFeaturesResponse](c, 1, req); resp.ErrorCode != 0 || len(resp.Results) != 1 ||
+		deref(resp.Results[0].ErrorMessage) != "NONE" {
 		t.Errorf("%+v", resp)
 	}
 }
@@ -305,7 +314,9 @@ func TestEmptyIsNotAbsent(t *testing.T) {
 	tp := c.topic(1)
 	grow := kmsg.NewPtrCreatePartitionsRequest()
 	grow.TimeoutMillis = 10000
-	grow.Topics = append(grow.Topics, kmsg.CreatePartitionsRequestTopic{Topic: tp.name, Count: 2, Assignment: []kmsg.CreatePartitionsRequestTopicAssignment{}})
+	grow.Topics = append(grow.Topics, kmsg.CreatePartitionsRequestTopic{
+		Topic: tp.name, Count: 2, Assignment: []kmsg.CreatePartitionsRequestTopicAssignment{},
+	})
 	if resp := do[*kmsg.CreatePartitionsResponse](c, 3, grow); resp.Topics[0].ErrorCode != 39 {
 		t.Errorf("%+v", resp.Topics[0])
 	}

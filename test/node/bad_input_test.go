@@ -52,8 +52,8 @@ func (n *node) sockets(t testing.TB) int {
 // framed adds the length prefix.
 func framed(b []byte) []byte { return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...) }
 
-// TestB015_oversized_length_fields: small requests that declare huge arrays, strings or tags close their connections without
-// allocating that memory or affecting other clients.
+// TestB015_oversized_length_fields: small requests that declare huge arrays, strings or tags close their connections
+// without allocating that memory or affecting other clients.
 func TestB015_oversized_length_fields(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -61,22 +61,28 @@ func TestB015_oversized_length_fields(t *testing.T) {
 	tp := noTimeRoll.topic(1)
 	header := func(version string) string { return "0003" + version + "00000001 0001 78" }
 	liars := map[string][]byte{
-		"array of 2^31-1":            framed(unhex(header("0001") + "7fffffff" + strings.Repeat("00", 20))),
-		"compact array of 2^31-2":    framed(unhex(header("0009") + "00 ffffffff07" + strings.Repeat("00", 20))),
-		"string of 32767":            framed(unhex(header("0001") + "00000001 7fff 616263")),
-		"negative string":            framed(unhex(header("0001") + "00000001 ffff")),
-		"tag beyond the end":         framed(unhex(header("0009") + "00 01 00 00 00 01 00 ffffff7f 00")),
-		"header tag beyond the end":  framed(unhex(header("0009") + "01 05 ffffff7f 00")),
-		"varint without an end":      framed(unhex(header("0009") + "00 ffffffffffffffffffffff")),
-		"produce, 2^31-1 topics":     framed(unhex("0000 0003 00000001 0001 78 ffff 0001 00000001 7fffffff" + strings.Repeat("00", 20))),
-		"produce, 2^31-1 partitions": framed(unhex("0000 0009 00000001 0001 78 00 00 0001 00000001 02 02 78 ffffffff0f" + strings.Repeat("00", 20))),
-		"produce, records of 2 GiB":  framed(unhex("0000 0003 00000001 0001 78 ffff 0001 00000001 00000001 0001 78 00000001 00000000 7fffffff" + strings.Repeat("00", 20))),
-		"fetch, 2^31-1 topics":       framed(unhex("0001 0004 00000001 0001 78 ffffffff 00000000 00000000 00000000 00 7fffffff" + strings.Repeat("00", 20))),
-		"frame of 2 GiB":             append(unhex("7fffffff"), make([]byte, 40)...),
-		"negative frame":             append(unhex("80000000"), make([]byte, 40)...),
-		"client id beyond the end":   framed(unhex("0003 0001 00000001 7000 78")),
-		"nothing but a key":          framed(unhex("0003")),
-		"no bytes at all":            append(framed(nil), make([]byte, 40)...),
+		"array of 2^31-1":           framed(unhex(header("0001") + "7fffffff" + strings.Repeat("00", 20))),
+		"compact array of 2^31-2":   framed(unhex(header("0009") + "00 ffffffff07" + strings.Repeat("00", 20))),
+		"string of 32767":           framed(unhex(header("0001") + "00000001 7fff 616263")),
+		"negative string":           framed(unhex(header("0001") + "00000001 ffff")),
+		"tag beyond the end":        framed(unhex(header("0009") + "00 01 00 00 00 01 00 ffffff7f 00")),
+		"header tag beyond the end": framed(unhex(header("0009") + "01 05 ffffff7f 00")),
+		"varint without an end":     framed(unhex(header("0009") + "00 ffffffffffffffffffffff")),
+		"produce, 2^31-1 topics": framed(unhex("0000 0003 00000001 0001 78 ffff 0001 00000001 7fffffff" +
+			strings.Repeat("00", 20))),
+		"produce, 2^31-1 partitions": framed(
+			unhex("0000 0009 00000001 0001 78 00 00 0001 00000001 02 02 78 ffffffff0f" + strings.Repeat("00", 20))),
+		"produce, records of 2 GiB": framed(
+			unhex("0000 0003 00000001 0001 78 ffff 0001 00000001 00000001 0001 78 00000001 00000000 7fffffff" +
+				strings.Repeat("00", 20))),
+		"fetch, 2^31-1 topics": framed(
+			unhex("0001 0004 00000001 0001 78 ffffffff 00000000 00000000 00000000 00 7fffffff" +
+				strings.Repeat("00", 20))),
+		"frame of 2 GiB":           append(unhex("7fffffff"), make([]byte, 40)...),
+		"negative frame":           append(unhex("80000000"), make([]byte, 40)...),
+		"client id beyond the end": framed(unhex("0003 0001 00000001 7000 78")),
+		"nothing but a key":        framed(unhex("0003")),
+		"no bytes at all":          append(framed(nil), make([]byte, 40)...),
 	}
 	before := n.status(t, "VmHWM")
 	for name, request := range liars {
@@ -212,7 +218,8 @@ func TestB060_every_version_works(t *testing.T) {
 	n := shared(t)
 	c := n.dial(t)
 	for version := int16(0); version <= 5; version++ {
-		if got := do[*kmsg.ApiVersionsResponse](c, version, apiVersions()); got.ErrorCode != 0 || len(got.ApiKeys) < 20 {
+		if got := do[*kmsg.ApiVersionsResponse](c, version, apiVersions()); got.ErrorCode != 0 ||
+			len(got.ApiKeys) < 20 {
 			t.Errorf("ApiVersions v%d: error %d, %d APIs", version, got.ErrorCode, len(got.ApiKeys))
 		}
 	}
@@ -226,7 +233,8 @@ func TestB060_every_version_works(t *testing.T) {
 				produce.Acks = 1 // acks=0 has no response
 			}
 			if filter, ok := req.(*kmsg.DescribeACLsRequest); ok {
-				filter.ResourceType, filter.ResourcePatternType, filter.Operation, filter.PermissionType = 1, 1, 1, 1 // ANY; 0 is invalid
+				// ANY; 0 is invalid
+				filter.ResourceType, filter.ResourcePatternType, filter.Operation, filter.PermissionType = 1, 1, 1, 1
 			}
 			if version > req.MaxVersion() {
 				t.Logf("%s v%d is newer than this test knows", kmsg.NameForKey(api.ApiKey), version)
@@ -334,7 +342,9 @@ func randomRequest(r *rand.Rand, tp topic) (int16, kmsg.Request) {
 	var req kmsg.Request
 	switch r.IntN(7) {
 	case 0, 1:
-		b := [][]byte{exampleA(), exampleB(), exampleC(), exampleD(), exampleE(), exampleS(), nil, {}, plain(3, stamp)}[r.IntN(9)]
+		b := [][]byte{
+			exampleA(), exampleB(), exampleC(), exampleD(), exampleE(), exampleS(), nil, {}, plain(3, stamp),
+		}[r.IntN(9)]
 		if len(b) > 0 && r.IntN(2) == 0 {
 			b[r.IntN(len(b))] ^= 1 << r.IntN(8)
 			if r.IntN(2) == 0 && len(b) > record.HeaderSize {
@@ -349,7 +359,8 @@ func randomRequest(r *rand.Rand, tp topic) (int16, kmsg.Request) {
 		first := at(where, odd())
 		first.partition, first.epoch, first.last, first.max = partition, int32(odd()), int32(odd()), int32(odd())
 		f := fetchRequest(first, at(tp, odd()))
-		f.ReplicaID, f.MaxBytes, f.MinBytes, f.MaxWaitMillis = int32(pick(-1, -1, -2, -3, 0, 1, 7)), int32(odd()), int32(odd()), int32(pick(0, 1, -5))
+		f.ReplicaID, f.MaxBytes, f.MinBytes, f.MaxWaitMillis =
+			int32(pick(-1, -1, -2, -3, 0, 1, 7)), int32(odd()), int32(odd()), int32(pick(0, 1, -5))
 		f.SessionID, f.SessionEpoch, f.IsolationLevel = int32(pick(0, 1, -1)), int32(odd()), int8(pick(0, 1, 2, -1))
 		f.Rack = "r"
 		forget(f, where, partition)

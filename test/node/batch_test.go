@@ -101,7 +101,9 @@ func idempotent(id int64, epoch int16, sequence int32, n int) []byte {
 	for i := range records {
 		records[i] = rec{stamp + int64(sequence) + int64(i), []byte("k"), fmt.Appendf(nil, "s%d", int(sequence)+i)}
 	}
-	return batch(record.BuilderOptions{Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}}, records...)
+	return batch(record.BuilderOptions{
+		Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence},
+	}, records...)
 }
 
 // Offsets of header fields that tests change.

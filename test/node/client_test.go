@@ -135,7 +135,8 @@ func (c *client) topic(partitions int, settings ...string) topic {
 		}
 		return r
 	}, c.t.Name())
-	return c.createTopic(fmt.Sprintf("%.100s-%d-%d", name, topicNumber.Add(1), time.Now().UnixMilli()%1e6), partitions, settings...)
+	return c.createTopic(fmt.Sprintf("%.100s-%d-%d", name, topicNumber.Add(1), time.Now().UnixMilli()%1e6), partitions,
+		settings...)
 }
 
 func (c *client) createTopic(name string, partitions int, settings ...string) topic {
@@ -167,7 +168,8 @@ func (c *client) led(tp topic, partitions int) {
 	var last kmsg.MetadataResponseTopic
 	for deadline := time.Now().Add(testTimeout); ; {
 		last = c.metadata(tp)
-		ready := last.ErrorCode == 0 && len(last.Partitions) == partitions && (tp.id == [16]byte{} || last.TopicID == tp.id)
+		ready := last.ErrorCode == 0 && len(last.Partitions) == partitions &&
+			(tp.id == [16]byte{} || last.TopicID == tp.id)
 		for i := 0; ready && i < partitions; i++ {
 			p := last.Partitions[i]
 			ready = p.ErrorCode == 0 && p.Leader >= 0 && c.offset(4, tp, p.Partition, -1, p.LeaderEpoch).ErrorCode == 0
@@ -246,7 +248,8 @@ func (c *client) rejected(version int16, tp topic, records []byte, want int16) k
 	before := c.offset(4, tp, 0, -1, -1).Offset
 	p := c.produce(version, tp, 0, records)
 	if p.ErrorCode != want || p.BaseOffset != -1 {
-		c.t.Errorf("produce: error %d (%s), base offset %d; want error %d, base offset -1", p.ErrorCode, deref(p.ErrorMessage), p.BaseOffset, want)
+		c.t.Errorf("produce: error %d (%s), base offset %d; want error %d, base offset -1", p.ErrorCode,
+			deref(p.ErrorMessage), p.BaseOffset, want)
 	}
 	if after := c.offset(4, tp, 0, -1, -1).Offset; after != before {
 		c.t.Errorf("a rejected batch moved the end from %d to %d", before, after)
@@ -275,7 +278,8 @@ func fetchRequest(positions ...position) *kmsg.FetchRequest {
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.FetchOffset, p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset, p.PartitionMaxBytes =
 			at.partition, at.offset, at.epoch, at.last, -1, at.max
-		if n := len(req.Topics); n > 0 && req.Topics[n-1].Topic == at.topic.name && req.Topics[n-1].TopicID == at.topic.id {
+		if n := len(req.Topics); n > 0 && req.Topics[n-1].Topic == at.topic.name &&
+			req.Topics[n-1].TopicID == at.topic.id {
 			req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, p)
 			continue
 		}
@@ -327,9 +331,12 @@ func (c *client) stored(tp topic, offset int64) []byte {
 }
 
 // offset sends ListOffsets for one partition.
-func (c *client) offset(version int16, tp topic, partition int32, timestamp int64, epoch int32) kmsg.ListOffsetsResponseTopicPartition {
+func (c *client) offset(
+	version int16, tp topic, partition int32, timestamp int64, epoch int32,
+) kmsg.ListOffsetsResponseTopicPartition {
 	c.t.Helper()
-	return do[*kmsg.ListOffsetsResponse](c, version, offsetsRequest(tp, epoch, timestamp, partition)).Topics[0].Partitions[0]
+	return do[*kmsg.ListOffsetsResponse](c, version,
+		offsetsRequest(tp, epoch, timestamp, partition)).Topics[0].Partitions[0]
 }
 
 func offsetsRequest(tp topic, epoch int32, timestamp int64, partitions ...int32) *kmsg.ListOffsetsRequest {

@@ -19,7 +19,9 @@ func TestCompaction(t *testing.T) {
 	compacted, kept := c.topic(1, append(settings, "cleanup.policy=compact")...), c.topic(1, settings...)
 	for i := range 10 {
 		for _, tp := range []topic{compacted, kept} {
-			c.mustProduce(tp, 0, batch(record.BuilderOptions{}, rec{time.Now().UnixMilli() + int64(10*i), []byte("k"), []byte{byte('a' + i)}}))
+			c.mustProduce(tp, 0, batch(record.BuilderOptions{}, rec{
+				time.Now().UnixMilli() + int64(10*i), []byte("k"), []byte{byte('a' + i)},
+			}))
 		}
 	}
 	if got := len(c.all(compacted)); got != 10 {

@@ -92,11 +92,13 @@ func TestC002_C003_C004_malformed_heartbeats(t *testing.T) {
 		req := consumerJoin(group, "m", tp.name)
 		change(req)
 		resp := c.beat(1, req)
-		if resp.ErrorCode != 42 || deref(resp.ErrorMessage) == "" || resp.MemberID != nil || resp.MemberEpoch != 0 || resp.HeartbeatIntervalMillis != 0 || resp.Assignment != nil {
+		if resp.ErrorCode != 42 || deref(resp.ErrorMessage) == "" || resp.MemberID != nil || resp.MemberEpoch != 0 ||
+			resp.HeartbeatIntervalMillis != 0 || resp.Assignment != nil {
 			t.Errorf("%s: %+v", name, resp)
 		}
 	}
-	if made := c.beat(0, consumerJoin(group, "", tp.name)); made.ErrorCode != 0 || deref(made.MemberID) == "" || made.MemberEpoch != 2 {
+	if made := c.beat(0, consumerJoin(group, "", tp.name)); made.ErrorCode != 0 || deref(made.MemberID) == "" ||
+		made.MemberEpoch != 2 {
 		t.Errorf("v0 without a member id: %+v", made)
 	}
 	odd := consumerJoin(group, "odd", tp.name)
@@ -118,8 +120,9 @@ func TestC027_offset_fetch_of_members(t *testing.T) {
 		epoch  int32
 		want   int16
 	}{
-		"its epoch": {kmsg.StringPtr("m"), epoch, 0}, "another": {kmsg.StringPtr("m"), epoch + 1, 113}, "the last": {kmsg.StringPtr("m"), epoch - 1, 113},
-		"unknown": {kmsg.StringPtr("x"), epoch, 25}, "none": {nil, -1, 0},
+		"its epoch": {kmsg.StringPtr("m"), epoch, 0}, "another": {kmsg.StringPtr("m"), epoch + 1, 113},
+		"the last": {kmsg.StringPtr("m"), epoch - 1, 113},
+		"unknown":  {kmsg.StringPtr("x"), epoch, 25}, "none": {nil, -1, 0},
 	} {
 		req := kmsg.NewPtrOffsetFetchRequest()
 		one := kmsg.NewOffsetFetchRequestGroup()
@@ -172,7 +175,8 @@ func TestC032_coordinator_moves(t *testing.T) {
 	// If the coordinator is killed during a revocation, the new one restores the member epochs and states, and
 	// reconciliation continues.
 	t.Parallel()
-	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "offsets.topic.num.partitions=1", "group.consumer.assignment.interval.ms=0")
+	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "offsets.topic.num.partitions=1",
+		"group.consumer.assignment.interval.ms=0")
 	line := d.until("nodes are ready")
 	_, bootstrap, _ := strings.Cut(line, "--bootstrap-server ")
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(strings.TrimSpace(bootstrap), ",")...))
@@ -226,7 +230,8 @@ func TestC032_coordinator_moves(t *testing.T) {
 		g := described["g"]
 		text := fmt.Sprintf("%s epoch %d target %d", g.State, g.Epoch, g.AssignmentEpoch)
 		for _, m := range g.Members {
-			text += fmt.Sprintf("; %s epoch %d has %d of %d", m.MemberID, m.MemberEpoch, len(m.Assignment["moved"]), len(m.TargetAssignment["moved"]))
+			text += fmt.Sprintf("; %s epoch %d has %d of %d", m.MemberID, m.MemberEpoch, len(m.Assignment["moved"]),
+				len(m.TargetAssignment["moved"]))
 		}
 		return text
 	}
@@ -261,11 +266,14 @@ func TestC032_coordinator_moves(t *testing.T) {
 		t.Errorf("before: %s\nafter:  %s", before, after)
 	}
 	ack := consumerBeat("g", "a", epoch)
-	ack.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{{TopicID: told.Assignment.Topics[0].TopicID, Partitions: told.Assignment.Topics[0].Partitions}}
+	ack.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{
+		{TopicID: told.Assignment.Topics[0].TopicID, Partitions: told.Assignment.Topics[0].Partitions},
+	}
 	if resp := beat(ack); resp.ErrorCode != 0 || resp.MemberEpoch != epoch+1 {
 		t.Errorf("a has let go: %+v", resp)
 	}
-	if got := beat(consumerBeat("g", "b", epoch+1)); got.ErrorCode != 0 || got.Assignment == nil || len(got.Assignment.Topics[0].Partitions) != 2 {
+	if got := beat(consumerBeat("g", "b", epoch+1)); got.ErrorCode != 0 || got.Assignment == nil ||
+		len(got.Assignment.Topics[0].Partitions) != 2 {
 		t.Errorf("b gets the others: %+v", got)
 	}
 }
@@ -290,7 +298,8 @@ func TestG037_G039_consumer_groups_among_others(t *testing.T) {
 		{3, nil, nil, true}, {4, []string{"stable "}, nil, true}, {4, []string{"Reconciling"}, nil, false},
 		{5, nil, []string{"Consumer"}, true}, {5, nil, []string{"classic"}, false}, {5, nil, []string{"odd"}, false},
 	} {
-		if listed, ok := c.listedGroup(f.version, group, f.states, f.types); ok != f.want || ok && (listed.ProtocolType != "consumer" || f.version == 5 && listed.GroupType != "consumer") {
+		if listed, ok := c.listedGroup(f.version, group, f.states, f.types); ok != f.want ||
+			ok && (listed.ProtocolType != "consumer" || f.version == 5 && listed.GroupType != "consumer") {
 			t.Errorf("%+v: %+v, %t", f, listed, ok)
 		}
 	}
@@ -301,7 +310,8 @@ func TestGroupConfigsTakeEffect(t *testing.T) {
 	t.Parallel()
 	c := start(t, "group.consumer.min.session.timeout.ms=100", "group.consumer.min.heartbeat.interval.ms=10").dial(t)
 	tp, own, other := c.topic(1), c.groupID(), c.groupID()
-	if code := c.alter(ofGroup, own, set("consumer.session.timeout.ms", "200"), set("consumer.heartbeat.interval.ms", "50")); code != 0 {
+	if code := c.alter(ofGroup, own, set("consumer.session.timeout.ms", "200"),
+		set("consumer.heartbeat.interval.ms", "50")); code != 0 {
 		t.Fatalf("alter: error %d", code)
 	}
 	c.wantConfig(ofGroup, own, "consumer.session.timeout.ms", "200", kmsg.ConfigSourceGroupConfig)

@@ -135,7 +135,8 @@ func TestDevelopersCluster(t *testing.T) {
 		Replicas  int
 		OutOfSync int
 	}
-	if err := json.Unmarshal([]byte(stele("", "cluster", "brokers", "--output", "json")), &brokers); err != nil || len(brokers) != 3 || !brokers[1].Fenced || brokers[1].Leads != 0 ||
+	if err := json.Unmarshal([]byte(stele("", "cluster", "brokers", "--output", "json")), &brokers); err != nil ||
+		len(brokers) != 3 || !brokers[1].Fenced || brokers[1].Leads != 0 ||
 		brokers[1].OutOfSync != brokers[1].Replicas || brokers[0].OutOfSync != 0 || brokers[0].Replicas == 0 {
 		t.Errorf("brokers without node 2: %v, %+v", err, brokers)
 	}
@@ -168,7 +169,8 @@ func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
 	// On a new three-node cluster and during a rolling restart, fifty groups can join promptly at the broker that
 	// FindCoordinator returns.
 	t.Parallel()
-	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=12")
+	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "group.initial.rebalance.delay.ms=0",
+		"offsets.topic.num.partitions=12")
 	line := d.until("nodes are ready")
 	_, bootstrap, _ := strings.Cut(line, "--bootstrap-server ")
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(strings.TrimSpace(bootstrap), ",")...))
@@ -231,7 +233,8 @@ func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
 			all.Go(func() {
 				for i := worker; i < 50; i += 5 {
 					took := join(fmt.Sprintf("fresh-%d", i))
-					for old := longest.Load(); int64(took) > old && !longest.CompareAndSwap(old, int64(took)); old = longest.Load() {
+					for old := longest.Load(); int64(took) > old &&
+						!longest.CompareAndSwap(old, int64(took)); old = longest.Load() {
 					}
 				}
 			})

@@ -82,7 +82,8 @@ func histories(t *testing.T) (*client, map[string]history) {
 		n := &node{dir: filepath.Join(sharedDir, "history")}
 		n.run(t)
 		past.n = n
-		past.made = writeHistory(t, n, "plain", "deleted-5", "deleted-22", "deleted-24", "deleted-92", "deleted-all", "session", "session-epoch")
+		past.made = writeHistory(t, n, "plain", "deleted-5", "deleted-22", "deleted-24", "deleted-92", "deleted-all",
+			"session", "session-epoch")
 		past.failed = false
 	})
 	if past.failed {
@@ -91,7 +92,8 @@ func histories(t *testing.T) (*client, map[string]history) {
 	return past.n.dial(t), past.made
 }
 
-// TestE002_each_epoch_ends_where_the_next_begins: with epochs a, b and c from 0, 10 and 15, each ends where the next begins, and c at 20.
+// TestE002_each_epoch_ends_where_the_next_begins: with epochs a, b and c from 0, 10 and 15, each ends where the next
+// begins, and c at 20.
 func TestE002_each_epoch_ends_where_the_next_begins(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -179,7 +181,8 @@ func TestE007_unknown_topic_partition_id(t *testing.T) {
 		want    int16
 	}{{12, at(nowhere, 0), 3}, {12, beyond, 3}, {13, at(nowhere, 0), 100}, {13, beyond, 3}, {18, at(topic{}, 0), 100}} {
 		if p := c.fetch(test.version, test.at); p.ErrorCode != test.want || p.HighWatermark != -1 {
-			t.Errorf("Fetch v%d of %q-%d: error %d, high watermark %d; want error %d and -1", test.version, test.at.topic.name, test.at.partition, p.ErrorCode, p.HighWatermark, test.want)
+			t.Errorf("Fetch v%d of %q-%d: error %d, high watermark %d; want error %d and -1", test.version,
+				test.at.topic.name, test.at.partition, p.ErrorCode, p.HighWatermark, test.want)
 		}
 	}
 }
@@ -289,12 +292,15 @@ func TestE017_killed_and_back(t *testing.T) {
 		}
 	}
 	stored := batches(t, c.stored(tp, 0))
-	if len(stored) != 2 || stored[1].PartitionLeaderEpoch() <= old || c.leaderEpoch(tp) != stored[1].PartitionLeaderEpoch() {
-		t.Errorf("%d batches, the last in epoch %d; the old epoch was %d, Metadata says %d", len(stored), stored[len(stored)-1].PartitionLeaderEpoch(), old, c.leaderEpoch(tp))
+	if len(stored) != 2 || stored[1].PartitionLeaderEpoch() <= old ||
+		c.leaderEpoch(tp) != stored[1].PartitionLeaderEpoch() {
+		t.Errorf("%d batches, the last in epoch %d; the old epoch was %d, Metadata says %d", len(stored),
+			stored[len(stored)-1].PartitionLeaderEpoch(), old, c.leaderEpoch(tp))
 	}
 }
 
-// TestE019_batches_carry_their_epoch: batches carry the epoch in which they were appended, whatever the producer put there.
+// TestE019_batches_carry_their_epoch: batches carry the epoch in which they were appended, whatever the producer put
+// there.
 func TestE019_batches_carry_their_epoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -310,7 +316,8 @@ func TestE019_batches_carry_their_epoch(t *testing.T) {
 	tp := c.topic(1)
 	sent := put32(exampleA(), atEpoch, 99)
 	c.mustProduce(tp, 0, bytes.Clone(sent))
-	if b := batches(t, c.stored(tp, 0))[0]; b.PartitionLeaderEpoch() != c.leaderEpoch(tp) || !bytes.Equal(b[atMagic:], sent[atMagic:]) {
+	if b := batches(t, c.stored(tp, 0))[0]; b.PartitionLeaderEpoch() != c.leaderEpoch(tp) ||
+		!bytes.Equal(b[atMagic:], sent[atMagic:]) {
 		t.Errorf("stored %x, sent %x", []byte(b), sent)
 	}
 }
@@ -330,16 +337,19 @@ func TestE020_fenced_names_the_leader(t *testing.T) {
 		if version >= 16 {
 			leader, epoch, brokers = 1, h.c, 1
 		}
-		if p.ErrorCode != 74 || p.CurrentLeader.LeaderID != leader || p.CurrentLeader.LeaderEpoch != epoch || len(resp.Brokers) != brokers {
+		if p.ErrorCode != 74 || p.CurrentLeader.LeaderID != leader || p.CurrentLeader.LeaderEpoch != epoch ||
+			len(resp.Brokers) != brokers {
 			t.Errorf("v%d: error %d, leader %+v, %d brokers", version, p.ErrorCode, p.CurrentLeader, len(resp.Brokers))
 		}
-		if brokers == 1 && (resp.Brokers[0].NodeID != 1 || fmt.Sprintf("%s:%d", resp.Brokers[0].Host, resp.Brokers[0].Port) != c.conn.RemoteAddr().String()) {
+		if brokers == 1 && (resp.Brokers[0].NodeID != 1 ||
+			fmt.Sprintf("%s:%d", resp.Brokers[0].Host, resp.Brokers[0].Port) != c.conn.RemoteAddr().String()) {
 			t.Errorf("v%d: endpoint %+v, connected to %s", version, resp.Brokers[0], c.conn.RemoteAddr())
 		}
 		where.epoch = h.c + 1
 		resp = c.fetchAll(version, fetchRequest(where))
 		if p := c.only(resp); p.ErrorCode != 75 || p.CurrentLeader.LeaderID != -1 || len(resp.Brokers) != 0 {
-			t.Errorf("v%d, unknown epoch: error %d, leader %+v, %d brokers", version, p.ErrorCode, p.CurrentLeader, len(resp.Brokers))
+			t.Errorf("v%d, unknown epoch: error %d, leader %+v, %d brokers", version, p.ErrorCode, p.CurrentLeader,
+				len(resp.Brokers))
 		}
 	}
 }
@@ -380,7 +390,8 @@ func TestE038_ListOffsets_checks_the_epoch(t *testing.T) {
 			want  int16
 		}{{h.c - 1, 74}, {h.c + 1, 75}, {h.c, 0}, {-1, 0}, {-2, 74}} {
 			p := c.offset(version, h.topic, 0, -1, test.epoch)
-			if p.ErrorCode != test.want || test.want != 0 && (p.Offset != -1 || p.LeaderEpoch != -1 || p.Timestamp != -1) {
+			if p.ErrorCode != test.want ||
+				test.want != 0 && (p.Offset != -1 || p.LeaderEpoch != -1 || p.Timestamp != -1) {
 				t.Errorf("v%d, epoch %d: %+v, want error %d", version, test.epoch, p, test.want)
 			}
 		}
@@ -405,7 +416,8 @@ func TestB092_end_offsets_of_epochs(t *testing.T) {
 	c, made := histories(t)
 	h := made["plain"]
 	for requested, want := range map[int32]epochEnd{
-		h.a: {0, h.a, 10}, h.b - 1: {0, h.a, 10}, h.b: {0, h.b, 15}, h.c - 1: {0, h.b, 15}, h.c: {0, h.c, 20}, h.c + 1: {0, -1, -1}, -1: {0, -1, -1},
+		h.a: {0, h.a, 10}, h.b - 1: {0, h.a, 10}, h.b: {0, h.b, 15}, h.c - 1: {0, h.b, 15}, h.c: {0, h.c, 20},
+		h.c + 1: {0, -1, -1}, -1: {0, -1, -1},
 	} {
 		c.wantEpochEnd(h.topic, h.c, requested, want)
 	}

@@ -50,7 +50,8 @@ func (d *strict) partition(version int16) {
 		logStart = d.int64()
 	}
 	if code == 0 && (highWatermark < 0 || lastStable < 0 || lastStable > highWatermark || logStart < 0) {
-		d.fail("without an error: high watermark %d, last stable offset %d, log start %d", highWatermark, lastStable, logStart)
+		d.fail("without an error: high watermark %d, last stable offset %d, log start %d", highWatermark, lastStable,
+			logStart)
 	}
 	for range d.count(true) {
 		d.int64()

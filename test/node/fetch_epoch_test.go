@@ -20,12 +20,14 @@ func TestE021_at_and_above_the_end(t *testing.T) {
 	if waited := time.Since(before); waited < 150*time.Millisecond {
 		t.Errorf("an empty fetch waited only %v", waited)
 	}
-	if p.ErrorCode != 0 || len(p.RecordBatches) != 0 || p.HighWatermark != 20 || p.LastStableOffset != 20 || p.LogStartOffset != 0 {
+	if p.ErrorCode != 0 || len(p.RecordBatches) != 0 || p.HighWatermark != 20 || p.LastStableOffset != 20 ||
+		p.LogStartOffset != 0 {
 		t.Errorf("at the end: %+v", p)
 	}
 	req = fetchRequest(at(h.topic, 21))
 	req.MaxWaitMillis = 30000
-	if p := c.only(c.fetchAll(16, req)); p.ErrorCode != 1 || p.HighWatermark != -1 || p.LastStableOffset != -1 || p.LogStartOffset != -1 {
+	if p := c.only(c.fetchAll(16, req)); p.ErrorCode != 1 || p.HighWatermark != -1 || p.LastStableOffset != -1 ||
+		p.LogStartOffset != -1 {
 		t.Errorf("above the end: %+v", p)
 	}
 }
@@ -41,7 +43,8 @@ func TestE022_below_the_log_start(t *testing.T) {
 	}
 	p := c.fetch(12, at(h.topic, 12))
 	if p.ErrorCode != 0 || p.LogStartOffset != 12 || len(batches(t, p.RecordBatches)) != 2 {
-		t.Errorf("at the log start: error %d, log start %d, %d bytes", p.ErrorCode, p.LogStartOffset, len(p.RecordBatches))
+		t.Errorf("at the log start: error %d, log start %d, %d bytes", p.ErrorCode, p.LogStartOffset,
+			len(p.RecordBatches))
 	}
 }
 
@@ -90,7 +93,8 @@ func TestE023_divergence(t *testing.T) {
 	}
 }
 
-// TestE024_divergence_below_the_log_start: below the log start a fetch is out of range even where its epoch diverges as well (KAFKA-12996).
+// TestE024_divergence_below_the_log_start: below the log start a fetch is out of range even where its epoch diverges as
+// well (KAFKA-12996).
 func TestE024_divergence_below_the_log_start(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)

@@ -18,7 +18,10 @@ func TestB009_aborted_transactions(t *testing.T) {
 	tp := n.dial(t).topic(1)
 	n.stop(t)
 	recorded := "../reference/testdata/kafka-4.4.0/datadir/transactions-0/"
-	for _, file := range []string{"00000000000000000000.log", "00000000000000000000.index", "00000000000000000000.timeindex", "00000000000000000000.txnindex", "00000000000000000010.snapshot", "leader-epoch-checkpoint"} {
+	for _, file := range []string{
+		"00000000000000000000.log", "00000000000000000000.index", "00000000000000000000.timeindex",
+		"00000000000000000000.txnindex", "00000000000000000010.snapshot", "leader-epoch-checkpoint",
+	} {
 		b, err := os.ReadFile(recorded + file)
 		if err == nil {
 			err = os.WriteFile(n.path(tp.name, file), b, 0o644)
@@ -34,21 +37,27 @@ func TestB009_aborted_transactions(t *testing.T) {
 	n.run(t)
 	c := n.dial(t)
 	c.led(tp, 1)
-	first, second := kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: 3, FirstOffset: 3}, kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: 4, FirstOffset: 8}
+	first, second := kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: 3, FirstOffset: 3},
+		kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: 4, FirstOffset: 8}
 	for version := int16(4); version <= 18; version++ {
-		for offset, want := range map[int64][]kmsg.FetchResponseTopicPartitionAbortedTransaction{0: {first, second}, 4: {first, second}, 6: {second}, 9: {second}, 10: {}} {
+		for offset, want := range map[int64][]kmsg.FetchResponseTopicPartitionAbortedTransaction{
+			0: {first, second}, 4: {first, second}, 6: {second}, 9: {second}, 10: {},
+		} {
 			req := fetchRequest(at(tp, offset))
 			req.IsolationLevel = 1
 			p := c.only(c.fetchAll(version, req))
 			same := len(p.AbortedTransactions) == len(want) && p.AbortedTransactions != nil
 			for i := range want {
-				same = same && p.AbortedTransactions[i].ProducerID == want[i].ProducerID && p.AbortedTransactions[i].FirstOffset == want[i].FirstOffset
+				same = same && p.AbortedTransactions[i].ProducerID == want[i].ProducerID &&
+					p.AbortedTransactions[i].FirstOffset == want[i].FirstOffset
 			}
-			if p.ErrorCode != 0 || !same || p.LastStableOffset != 10 || p.HighWatermark != 10 || p.PreferredReadReplica != -1 {
+			if p.ErrorCode != 0 || !same || p.LastStableOffset != 10 || p.HighWatermark != 10 ||
+				p.PreferredReadReplica != -1 {
 				t.Errorf("v%d from %d: %+v, want %+v", version, offset, p, want)
 			}
 		}
-		if p := c.fetch(version, at(tp, 0)); p.ErrorCode != 0 || p.AbortedTransactions != nil || len(batches(t, p.RecordBatches)) == 0 {
+		if p := c.fetch(version, at(tp, 0)); p.ErrorCode != 0 || p.AbortedTransactions != nil ||
+			len(batches(t, p.RecordBatches)) == 0 {
 			t.Errorf("v%d, read_uncommitted: %+v", version, p)
 		}
 	}
@@ -62,21 +71,25 @@ func TestB009_every_fetch_version(t *testing.T) {
 	tp := c.topic(2)
 	c.mustProduce(tp, 0, exampleA())
 	for version := int16(4); version <= 18; version++ {
-		if p := c.fetch(version, at(tp, 2)); p.ErrorCode != 0 || len(p.RecordBatches) != 0 || p.HighWatermark != 2 || p.PreferredReadReplica != -1 || p.AbortedTransactions != nil {
+		if p := c.fetch(version, at(tp, 2)); p.ErrorCode != 0 || len(p.RecordBatches) != 0 || p.HighWatermark != 2 ||
+			p.PreferredReadReplica != -1 || p.AbortedTransactions != nil {
 			t.Errorf("v%d, no records: %+v", version, p)
 		}
-		if p := c.fetch(version, at(tp, 0)); p.ErrorCode != 0 || len(p.RecordBatches) != 83 || p.LastStableOffset != 2 || version >= 5 && p.LogStartOffset != 0 {
+		if p := c.fetch(version, at(tp, 0)); p.ErrorCode != 0 || len(p.RecordBatches) != 83 ||
+			p.LastStableOffset != 2 || version >= 5 && p.LogStartOffset != 0 {
 			t.Errorf("v%d, a batch: %+v", version, p)
 		}
 		missing := at(tp, 0)
 		missing.partition = 5
 		parts := c.fetchAll(version, fetchRequest(missing, at(tp, 0))).Topics[0].Partitions
-		if len(parts) != 2 || parts[0].Partition != 5 || parts[0].ErrorCode != 3 || parts[1].ErrorCode != 0 || len(parts[1].RecordBatches) != 83 {
+		if len(parts) != 2 || parts[0].Partition != 5 || parts[0].ErrorCode != 3 || parts[1].ErrorCode != 0 ||
+			len(parts[1].RecordBatches) != 83 {
 			t.Errorf("v%d, one in error: %+v", version, parts)
 		}
 		req := fetchRequest(at(tp, 0))
 		req.IsolationLevel = 1
-		if p := c.only(c.fetchAll(version, req)); p.ErrorCode != 0 || len(p.RecordBatches) != 83 || p.AbortedTransactions == nil || len(p.AbortedTransactions) != 0 {
+		if p := c.only(c.fetchAll(version, req)); p.ErrorCode != 0 || len(p.RecordBatches) != 83 ||
+			p.AbortedTransactions == nil || len(p.AbortedTransactions) != 0 {
 			t.Errorf("v%d, read_committed: %+v", version, p)
 		}
 	}
@@ -98,8 +111,10 @@ func TestB011_first_batch_whole(t *testing.T) {
 			req := fetchRequest(where)
 			req.MaxBytes = 1
 			p := c.only(c.fetchAll(version, req))
-			if found := batches(t, p.RecordBatches); p.ErrorCode != 0 || len(found) != 1 || len(found[0]) != size || found[0].BaseOffset() != offset {
-				t.Errorf("v%d at %d: error %d, %d batches, %d bytes", version, offset, p.ErrorCode, len(found), len(p.RecordBatches))
+			if found := batches(t, p.RecordBatches); p.ErrorCode != 0 || len(found) != 1 || len(found[0]) != size ||
+				found[0].BaseOffset() != offset {
+				t.Errorf("v%d at %d: error %d, %d batches, %d bytes", version, offset, p.ErrorCode, len(found),
+					len(p.RecordBatches))
 			}
 		}
 	}
@@ -187,7 +202,8 @@ func TestS044_limits(t *testing.T) {
 	req := fetchRequest(at(tp, 0), second)
 	req.MaxBytes = 10
 	parts := c.fetchAll(11, req).Topics[0].Partitions
-	if len(parts) != 2 || len(parts[0].RecordBatches) != 1000 || len(parts[1].RecordBatches) != 0 || parts[1].HighWatermark != 3 {
+	if len(parts) != 2 || len(parts[0].RecordBatches) != 1000 || len(parts[1].RecordBatches) != 0 ||
+		parts[1].HighWatermark != 3 {
 		t.Errorf("nothing left: %d and %d bytes", len(parts[0].RecordBatches), len(parts[1].RecordBatches))
 	}
 	// The first-batch exception applies to the first partition that has records.

@@ -44,7 +44,9 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
-	one, many, falling, producer, deleted := c.createTopic("one", 1), c.createTopic("many", 1), c.createTopic("falling", 1), c.createTopic("producer", 1), c.createTopic("deleted", 1)
+	one, many, falling, producer, deleted :=
+		c.createTopic("one", 1), c.createTopic("many", 1), c.createTopic("falling", 1), c.createTopic("producer", 1),
+		c.createTopic("deleted", 1)
 	c.mustProduce(one, 0, exampleA())
 	for i := range int64(16) {
 		c.mustProduce(many, 0, sized(1000, stamp+i))
@@ -74,33 +76,39 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 		if _, err := os.Stat(n.path("one", "00000000000000000000.txnindex")); err == nil {
 			t.Error("there is a transaction index")
 		}
-		if got := string(n.read(t, n.path("one", "partition.metadata"))); !regexp.MustCompile(`^version: 0\ntopic_id: [A-Za-z0-9_-]{22}$`).MatchString(got) {
+		if got := string(n.read(t, n.path("one",
+			"partition.metadata"))); !regexp.MustCompile(`^version: 0\ntopic_id: [A-Za-z0-9_-]{22}$`).MatchString(got) {
 			t.Errorf("partition.metadata: %q", got)
 		}
 		if _, err := os.Stat(filepath.Join(n.dir, ".lock")); err == nil {
 			t.Error("the lock file is still there")
 		}
 		var marker struct{ Version, BrokerEpoch *int64 }
-		if err := json.Unmarshal(n.read(t, filepath.Join(n.dir, ".kafka_cleanshutdown")), &marker); err != nil || marker.Version == nil || *marker.Version != 0 || marker.BrokerEpoch == nil || *marker.BrokerEpoch < 0 {
+		if err := json.Unmarshal(n.read(t, filepath.Join(n.dir, ".kafka_cleanshutdown")), &marker); err != nil ||
+			marker.Version == nil || *marker.Version != 0 || marker.BrokerEpoch == nil || *marker.BrokerEpoch < 0 {
 			t.Errorf("clean shutdown marker: %v, %+v", err, marker)
 		}
 	})
 	t.Run("S022_index_entries", func(t *testing.T) {
-		if got, want := hexOf(t, n.path("many", "00000000000000000000.index")), "0000000500001388"+"0000000a00002710"+"0000000f00003a98"; got != want {
+		if got, want := hexOf(t, n.path("many", "00000000000000000000.index")),
+			"0000000500001388"+"0000000a00002710"+"0000000f00003a98"; got != want {
 			t.Errorf("index %s, want %s", got, want)
 		}
-		if got, want := hexOf(t, n.path("many", "00000000000000000000.timeindex")), "0000018bcfe5680500000005"+"0000018bcfe5680a0000000a"+"0000018bcfe5680f0000000f"; got != want {
+		if got, want := hexOf(t, n.path("many", "00000000000000000000.timeindex")),
+			"0000018bcfe5680500000005"+"0000018bcfe5680a0000000a"+"0000018bcfe5680f0000000f"; got != want {
 			t.Errorf("time index %s, want %s", got, want)
 		}
 	})
 	t.Run("S023_falling_timestamps", func(t *testing.T) {
-		if got, want := hexOf(t, n.path("falling", "00000000000000000000.timeindex")), "0000018bcfe5680a00000000"; got != want {
+		if got, want := hexOf(t, n.path("falling", "00000000000000000000.timeindex")),
+			"0000018bcfe5680a00000000"; got != want {
 			t.Errorf("time index %s, want %s", got, want)
 		}
 	})
 	t.Run("S024_producer_snapshot", func(t *testing.T) {
 		// Last sequence 9 at offset 9, two records, timestamp stamp+9.
-		want := "0000000000000fa0" + "0005" + "00000009" + "0000000000000009" + "00000001" + "0000018bcfe56809" + "ffffffff" + "ffffffffffffffff"
+		want := "0000000000000fa0" + "0005" + "00000009" + "0000000000000009" + "00000001" + "0000018bcfe56809" +
+			"ffffffff" + "ffffffffffffffff"
 		got := hexOf(t, n.path("producer", "00000000000000000010.snapshot"))
 		if len(got) != 2*(10+46) || got[:4] != "0001" || got[12:20] != "00000001" || got[20:] != want {
 			t.Errorf("snapshot %s, want 0001, a CRC, 00000001 and %s", got, want)
@@ -108,9 +116,13 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 	})
 	t.Run("S026_checkpoints", func(t *testing.T) {
 		for file, want := range map[string][]string{
-			"recovery-point-offset-checkpoint": {"deleted 0 10", "falling 0 3", "many 0 16", "one 0 2", "producer 0 10"},
-			"replication-offset-checkpoint":    {"deleted 0 10", "falling 0 3", "many 0 16", "one 0 2", "producer 0 10"},
-			"log-start-offset-checkpoint":      {"deleted 0 4"},
+			"recovery-point-offset-checkpoint": {
+				"deleted 0 10", "falling 0 3", "many 0 16", "one 0 2", "producer 0 10",
+			},
+			"replication-offset-checkpoint": {
+				"deleted 0 10", "falling 0 3", "many 0 16", "one 0 2", "producer 0 10",
+			},
+			"log-start-offset-checkpoint": {"deleted 0 4"},
 		} {
 			text := string(n.read(t, filepath.Join(n.dir, file)))
 			lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
@@ -142,7 +154,10 @@ func itoa(n int) string { return string(rune('0' + n)) }
 // attempt runs a node that is expected to fail and returns its last output and exit status.
 func attempt(t testing.TB, dir string, set ...string) (output string, status int) {
 	t.Helper()
-	args := []string{"serve", "--data-dir", dir, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen="}
+	args := []string{
+		"serve", "--data-dir", dir, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set",
+		"http.listen=",
+	}
 	for _, s := range set {
 		args = append(args, "--set", s)
 	}

@@ -115,7 +115,9 @@ func syncRequest(version int16, group, member string, generation int32, assignme
 	return req
 }
 
-func (c *client) sync(version int16, group, member string, generation int32, assignments ...string) *kmsg.SyncGroupResponse {
+func (c *client) sync(
+	version int16, group, member string, generation int32, assignments ...string,
+) *kmsg.SyncGroupResponse {
 	c.t.Helper()
 	return do[*kmsg.SyncGroupResponse](c, version, syncRequest(version, group, member, generation, assignments...))
 }
@@ -203,7 +205,9 @@ func (c *client) commitOffset(version int16, by committer, tp topic, offset int6
 }
 
 // fetchOffsets sends OffsetFetch, up to v9, for the given topics or for all if nil, and returns the result in v8 form.
-func (c *client) fetchOffsets(version int16, group string, topics []topic, partitions ...int32) kmsg.OffsetFetchResponseGroup {
+func (c *client) fetchOffsets(
+	version int16, group string, topics []topic, partitions ...int32,
+) kmsg.OffsetFetchResponseGroup {
 	c.t.Helper()
 	if partitions == nil {
 		partitions = []int32{0}
@@ -330,7 +334,9 @@ func (c *client) listedGroup(version int16, group string, states, types []string
 }
 
 // stable creates a Stable group of dynamic members, each with its own connection. The leader is returned first.
-func (n *node) stable(t *testing.T, group string, members int, w joinSpec) (clients []*client, ids []string, generation int32) {
+func (n *node) stable(
+	t *testing.T, group string, members int, w joinSpec,
+) (clients []*client, ids []string, generation int32) {
 	t.Helper()
 	w.group = group
 	for range members {

@@ -122,7 +122,8 @@ func TestG054_deleted_topic_loses_its_offsets(t *testing.T) {
 }
 
 func TestE109_bytes_in_the_log(t *testing.T) {
-	// The records in __consumer_offsets are, byte for byte, the ones Kafka writes: key type 1 and value version 4 with the topic's id; key type 2 and value version 3 for a new group.
+	// The records in __consumer_offsets are, byte for byte, the ones Kafka writes: key type 1 and value version 4 with
+	// the topic's id; key type 2 and value version 3 for a new group.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -130,7 +131,8 @@ func TestE109_bytes_in_the_log(t *testing.T) {
 	c.coordinator("g1")
 	before := time.Now().UnixMilli()
 	m := "m"
-	if codes := c.commitOffsets(8, alone("g1"), orders, commit{3, 1000, 5, &m}, commit{2, 1000, -1, nil}); !slices.Equal(codes, []int16{0, 0}) {
+	if codes := c.commitOffsets(8, alone("g1"), orders, commit{3, 1000, 5, &m},
+		commit{2, 1000, -1, nil}); !slices.Equal(codes, []int16{0, 0}) {
 		t.Fatalf("commit: %v", codes)
 	}
 	c.join(4, joinSpec{group: "g1new"})
@@ -166,7 +168,8 @@ func TestE109_bytes_in_the_log(t *testing.T) {
 }
 
 func TestB017_null_metadata(t *testing.T) {
-	// Metadata null, empty and "x" are accepted; null is stored and returned as the empty string, before and after a restart.
+	// Metadata null, empty and "x" are accepted; null is stored and returned as the empty string, before and after a
+	// restart.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -223,7 +226,8 @@ func TestB046_no_coordinator_is_an_error(t *testing.T) {
 		if version >= 2 && found.ErrorCode != 16 && found.ErrorCode != 15 {
 			t.Errorf("v%d: %+v", version, found)
 		}
-		if version == 1 && (len(found.Topics) != 1 || found.Topics[0].Partitions[0].ErrorCode != 16 || found.Topics[0].Partitions[0].Offset != -1) {
+		if version == 1 && (len(found.Topics) != 1 || found.Topics[0].Partitions[0].ErrorCode != 16 ||
+			found.Topics[0].Partitions[0].Offset != -1) {
 			t.Errorf("v%d: %+v", version, found)
 		}
 		if all := c.fetchOffsets(max(version, 2), "g", nil); all.ErrorCode == 0 {
@@ -284,7 +288,8 @@ func TestG041_simple_consumer(t *testing.T) {
 	if code := c.commitOffset(8, alone(group), tp, 5); code != 0 {
 		t.Errorf("commit: %d", code)
 	}
-	if listed, ok := c.listedGroup(5, group, nil, nil); !ok || listed.ProtocolType != "" || listed.GroupState != "Empty" || listed.GroupType != "classic" {
+	if listed, ok := c.listedGroup(5, group, nil, nil); !ok || listed.ProtocolType != "" ||
+		listed.GroupState != "Empty" || listed.GroupType != "classic" {
 		t.Errorf("%+v, %t", listed, ok)
 	}
 }
@@ -377,7 +382,8 @@ func TestG053_offset_delete(t *testing.T) {
 	by := committer{group, ids[0], nil, generation}
 	c.commitOffset(8, by, subscribed, 1)
 	c.commitOffset(8, by, other, 2)
-	if code, codes := c.deleteOffsets(group, subscribed.name, "no-such-topic", other.name); code != 0 || !slices.Equal(codes, []int16{86, 3, 0}) {
+	if code, codes := c.deleteOffsets(group, subscribed.name, "no-such-topic", other.name); code != 0 ||
+		!slices.Equal(codes, []int16{86, 3, 0}) {
 		t.Errorf("consumer group: %d %v", code, codes)
 	}
 	c.wantStored(8, group, subscribed, storedOffset{0, 1, -1, ""})
@@ -402,7 +408,8 @@ func TestG045_metadata_too_long(t *testing.T) {
 	tp := c.topic(2)
 	group := c.groupID()
 	fits, long := strings.Repeat("m", 4096), strings.Repeat("m", 4097)
-	codes := c.commitOffsets(8, alone(group), tp, commit{1, 1, -1, &long}, commit{9, 1, -1, nil}, commit{0, 1, -1, &fits})
+	codes := c.commitOffsets(8, alone(group), tp, commit{1, 1, -1, &long}, commit{9, 1, -1, nil},
+		commit{0, 1, -1, &fits})
 	if !slices.Equal(codes, []int16{12, 3, 0}) {
 		t.Errorf("%v", codes)
 	}
@@ -426,12 +433,14 @@ func TestOffsetFetch_several_groups(t *testing.T) {
 			req.Groups = append(req.Groups, requested)
 		}
 		resp := do[*kmsg.OffsetFetchResponse](c, version, req)
-		if len(resp.Groups) != 3 || resp.Groups[0].Group != second || resp.Groups[1].Group != first || len(resp.Groups[2].Topics) != 0 {
+		if len(resp.Groups) != 3 || resp.Groups[0].Group != second || resp.Groups[1].Group != first ||
+			len(resp.Groups[2].Topics) != 0 {
 			t.Fatalf("v%d: %+v", version, resp.Groups)
 		}
 		for i, want := range []topic{two, one} {
 			topics := resp.Groups[i].Topics
-			if len(topics) != 1 || version < 10 && topics[0].Topic != want.name || version >= 10 && topics[0].TopicID != want.id || topics[0].Partitions[0].Offset != int64(2-i) {
+			if len(topics) != 1 || version < 10 && topics[0].Topic != want.name ||
+				version >= 10 && topics[0].TopicID != want.id || topics[0].Partitions[0].Offset != int64(2-i) {
 				t.Errorf("v%d: %+v", version, topics)
 			}
 		}

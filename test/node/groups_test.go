@@ -21,11 +21,13 @@ func TestG001_first_join_gets_an_id(t *testing.T) {
 	group := c.groupID()
 	for version := int16(4); version <= 9; version++ {
 		joined := c.join(version, joinSpec{group: group})
-		if joined.ErrorCode != 79 || !memberID.MatchString(joined.MemberID) || joined.Generation != -1 || len(joined.Members) != 0 || joined.LeaderID != "" {
+		if joined.ErrorCode != 79 || !memberID.MatchString(joined.MemberID) || joined.Generation != -1 ||
+			len(joined.Members) != 0 || joined.LeaderID != "" {
 			t.Errorf("v%d: %+v", version, joined)
 		}
 	}
-	if listed, ok := c.listedGroup(5, group, nil, nil); !ok || listed.GroupState != "Empty" || listed.GroupType != "classic" || listed.ProtocolType != "" {
+	if listed, ok := c.listedGroup(5, group, nil, nil); !ok || listed.GroupState != "Empty" ||
+		listed.GroupType != "classic" || listed.ProtocolType != "" {
 		t.Errorf("listed: %+v, %t", listed, ok)
 	}
 }
@@ -41,7 +43,8 @@ func TestG002_old_versions_join_at_once(t *testing.T) {
 	if took := time.Since(begun); took < 700*time.Millisecond {
 		t.Errorf("answered after %s", took)
 	}
-	if joined.ErrorCode != 0 || joined.Generation != 1 || joined.LeaderID != joined.MemberID || len(joined.Members) != 1 || !memberID.MatchString(joined.MemberID) {
+	if joined.ErrorCode != 0 || joined.Generation != 1 || joined.LeaderID != joined.MemberID ||
+		len(joined.Members) != 1 || !memberID.MatchString(joined.MemberID) {
 		t.Errorf("%+v", joined)
 	}
 }
@@ -56,7 +59,8 @@ func TestB021_ids_by_version(t *testing.T) {
 		group := base + "-" + string(rune('0'+version))
 		joined := c.join(version, joinSpec{group: group})
 		if version < 4 {
-			if joined.ErrorCode != 0 || joined.MemberID == "" || joined.Generation != 1 || deref(joined.Protocol) != "range" || len(joined.Members) != 1 {
+			if joined.ErrorCode != 0 || joined.MemberID == "" || joined.Generation != 1 ||
+				deref(joined.Protocol) != "range" || len(joined.Members) != 1 {
 				t.Errorf("v%d: %+v", version, joined)
 			}
 		} else if joined.ErrorCode != 79 || joined.MemberID == "" {
@@ -96,7 +100,8 @@ func TestG008_unknown_group(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.groupID()
-	if joined := c.join(9, joinSpec{group: group, member: "m"}); joined.ErrorCode != 25 || joined.MemberID != "m" || joined.Protocol != nil {
+	if joined := c.join(9, joinSpec{group: group, member: "m"}); joined.ErrorCode != 25 || joined.MemberID != "m" ||
+		joined.Protocol != nil {
 		t.Errorf("%+v", joined)
 	}
 }
@@ -163,10 +168,12 @@ func TestG020_static_restart_of_a_follower(t *testing.T) {
 	s.sync(4, group, second.MemberID, joined.Generation)
 
 	again := s.join(9, joinSpec{group: group, instance: &instance})
-	if again.ErrorCode != 0 || again.Generation != joined.Generation || again.LeaderID != leader || again.MemberID == second.MemberID || len(again.Members) != 0 || again.SkipAssignment {
+	if again.ErrorCode != 0 || again.Generation != joined.Generation || again.LeaderID != leader ||
+		again.MemberID == second.MemberID || len(again.Members) != 0 || again.SkipAssignment {
 		t.Errorf("the replacement: %+v", again)
 	}
-	if synced := s.sync(5, group, again.MemberID, again.Generation); synced.ErrorCode != 0 || string(synced.MemberAssignment) != "a1" {
+	if synced := s.sync(5, group, again.MemberID, again.Generation); synced.ErrorCode != 0 ||
+		string(synced.MemberAssignment) != "a1" {
 		t.Errorf("sync: %+v", synced)
 	}
 	if code := s.heartbeat(group, second.MemberID, &instance, joined.Generation); code != 82 {
@@ -199,7 +206,8 @@ func TestG021_static_restart_of_a_leader(t *testing.T) {
 	instance := "i1"
 	old, generation := staticLeader(c, base+"9", instance)
 	nine := c.join(9, joinSpec{group: base + "9", instance: &instance})
-	if nine.ErrorCode != 0 || nine.Generation != generation || nine.LeaderID != nine.MemberID || nine.MemberID == old || len(nine.Members) != 1 || !nine.SkipAssignment {
+	if nine.ErrorCode != 0 || nine.Generation != generation || nine.LeaderID != nine.MemberID || nine.MemberID == old ||
+		len(nine.Members) != 1 || !nine.SkipAssignment {
 		t.Errorf("v9: %+v", nine)
 	}
 	if synced := c.sync(5, base+"9", nine.MemberID, generation); string(synced.MemberAssignment) != "a0" {
@@ -243,7 +251,8 @@ func TestG025_fenced_instance(t *testing.T) {
 	if left := c.leave(5, group, leaver{old, &instance}); left.ErrorCode != 0 || left.Members[0].ErrorCode != 82 {
 		t.Errorf("leave: %+v", left)
 	}
-	if left := c.leave(5, group, leaver{"", &instance}); left.ErrorCode != 0 || left.Members[0].ErrorCode != 0 || deref(left.Members[0].InstanceID) != instance {
+	if left := c.leave(5, group, leaver{"", &instance}); left.ErrorCode != 0 || left.Members[0].ErrorCode != 0 ||
+		deref(left.Members[0].InstanceID) != instance {
 		t.Errorf("leave by the administrator: %+v", left)
 	}
 	c.wantState(group, "Empty")
@@ -291,7 +300,8 @@ func TestB050_static_restart_in_each_state(t *testing.T) {
 			t.Errorf("the leader's sync: %d", code)
 		}
 		again := a.join(5, joinSpec{group: group, member: ids[0]})
-		if taken := replacement(); taken.ErrorCode != 0 || taken.Generation != joined.Generation+1 || again.Generation != taken.Generation {
+		if taken := replacement(); taken.ErrorCode != 0 || taken.Generation != joined.Generation+1 ||
+			again.Generation != taken.Generation {
 			t.Errorf("the replacement: %+v, the leader: %+v", taken, again)
 		}
 	})
@@ -349,10 +359,12 @@ func TestG035_leave_of_an_unknown_member(t *testing.T) {
 		}
 	}
 	for version := int16(3); version <= 5; version++ {
-		if left := c.leave(version, group, leaver{member: "stranger"}); left.ErrorCode != 0 || len(left.Members) != 1 || left.Members[0].ErrorCode != 25 || left.Members[0].MemberID != "stranger" {
+		if left := c.leave(version, group, leaver{member: "stranger"}); left.ErrorCode != 0 || len(left.Members) != 1 ||
+			left.Members[0].ErrorCode != 25 || left.Members[0].MemberID != "stranger" {
 			t.Errorf("v%d: %+v", version, left)
 		}
-		if left := c.leave(version, group+"-unknown", leaver{member: "stranger"}); left.ErrorCode != 0 || len(left.Members) != 1 || left.Members[0].ErrorCode != 25 {
+		if left := c.leave(version, group+"-unknown", leaver{member: "stranger"}); left.ErrorCode != 0 ||
+			len(left.Members) != 1 || left.Members[0].ErrorCode != 25 {
 			t.Errorf("v%d, unknown group: %+v", version, left)
 		}
 	}
@@ -380,7 +392,8 @@ func TestG036_leave_in_a_batch(t *testing.T) {
 	if code := members[0].heartbeat(group, ids[0], nil, generation); code != 27 {
 		t.Errorf("heartbeat of who stayed: %d", code)
 	}
-	if joined := members[0].join(5, joinSpec{group: group, member: ids[0]}); joined.ErrorCode != 0 || joined.Generation != generation+1 {
+	if joined := members[0].join(5, joinSpec{group: group, member: ids[0]}); joined.ErrorCode != 0 ||
+		joined.Generation != generation+1 {
 		t.Errorf("%+v", joined)
 	}
 }
@@ -449,7 +462,8 @@ func TestG037_describe_by_version(t *testing.T) {
 		if version >= 6 {
 			wantCode = 69
 		}
-		if unknown.State != "Dead" || unknown.ErrorCode != wantCode || len(unknown.Members) != 0 || unknown.AuthorizedOperations != -2147483648 {
+		if unknown.State != "Dead" || unknown.ErrorCode != wantCode || len(unknown.Members) != 0 ||
+			unknown.AuthorizedOperations != -2147483648 {
 			t.Errorf("v%d: %+v", version, unknown)
 		}
 		if version >= 6 && deref(unknown.ErrorMessage) == "" {
@@ -459,11 +473,13 @@ func TestG037_describe_by_version(t *testing.T) {
 	_, ids, _ := n.stable(t, group, 1, joinSpec{})
 	for version := int16(0); version <= 6; version++ {
 		found := c.describeGroup(version, group)
-		if found.ErrorCode != 0 || found.State != "Stable" || found.ProtocolType != "consumer" || found.Protocol != "range" || len(found.Members) != 1 {
+		if found.ErrorCode != 0 || found.State != "Stable" || found.ProtocolType != "consumer" ||
+			found.Protocol != "range" || len(found.Members) != 1 {
 			t.Fatalf("v%d: %+v", version, found)
 		}
 		m := found.Members[0]
-		if m.MemberID != ids[0] || m.ClientID != "node-test" || m.ClientHost != "/127.0.0.1" || string(m.ProtocolMetadata) != "m" || string(m.MemberAssignment) != "a0" || m.InstanceID != nil {
+		if m.MemberID != ids[0] || m.ClientID != "node-test" || m.ClientHost != "/127.0.0.1" ||
+			string(m.ProtocolMetadata) != "m" || string(m.MemberAssignment) != "a0" || m.InstanceID != nil {
 			t.Errorf("v%d: %+v", version, m)
 		}
 	}
@@ -481,7 +497,8 @@ func TestG038_describe_while_completing(t *testing.T) {
 	group := c.groupID()
 	c.join(3, joinSpec{group: group})
 	found := c.describeGroup(5, group)
-	if found.State != "CompletingRebalance" || found.Protocol != "" || found.ProtocolType != "consumer" || len(found.Members) != 1 || len(found.Members[0].ProtocolMetadata) != 0 {
+	if found.State != "CompletingRebalance" || found.Protocol != "" || found.ProtocolType != "consumer" ||
+		len(found.Members) != 1 || len(found.Members[0].ProtocolMetadata) != 0 {
 		t.Errorf("%+v", found)
 	}
 }
@@ -506,7 +523,8 @@ func TestB054_empty_and_parked_groups(t *testing.T) {
 	emptied := c.freshName()
 	members, ids, _ = n.stable(t, emptied, 1, joinSpec{})
 	members[0].leave(3, emptied, leaver{member: ids[0]})
-	if found := c.describeGroup(5, emptied); found.State != "Empty" || found.ProtocolType != "consumer" || found.ErrorCode != 0 {
+	if found := c.describeGroup(5, emptied); found.State != "Empty" || found.ProtocolType != "consumer" ||
+		found.ErrorCode != 0 {
 		t.Errorf("emptied: %+v", found)
 	}
 }
@@ -524,11 +542,13 @@ func TestG039_list_groups(t *testing.T) {
 		t.Fatalf("commit: %d", code)
 	}
 	for version := int16(0); version <= 5; version++ {
-		if found, ok := c.listedGroup(version, stable, nil, nil); !ok || found.ProtocolType != "consumer" || version >= 4 && found.GroupState != "Stable" || version >= 5 && found.GroupType != "classic" {
+		if found, ok := c.listedGroup(version, stable, nil, nil); !ok || found.ProtocolType != "consumer" ||
+			version >= 4 && found.GroupState != "Stable" || version >= 5 && found.GroupType != "classic" {
 			t.Errorf("v%d: %+v, %t", version, found, ok)
 		}
 	}
-	if found, ok := c.listedGroup(5, simple, nil, nil); !ok || found.ProtocolType != "" || found.GroupState != "Empty" || found.GroupType != "classic" {
+	if found, ok := c.listedGroup(5, simple, nil, nil); !ok || found.ProtocolType != "" ||
+		found.GroupState != "Empty" || found.GroupType != "classic" {
 		t.Errorf("simple group: %+v, %t", found, ok)
 	}
 	if _, ok := c.listedGroup(3, stable, []string{"Empty"}, []string{"consumer"}); !ok {
@@ -642,7 +662,9 @@ func TestFindCoordinator_every_version(t *testing.T) {
 			}
 			continue
 		}
-		if len(found.Coordinators) != 2 || found.Coordinators[0].Key != group || found.Coordinators[1].Key != "another" || found.Coordinators[1].ErrorCode != 0 || found.Coordinators[1].NodeID != 1 {
+		if len(found.Coordinators) != 2 || found.Coordinators[0].Key != group ||
+			found.Coordinators[1].Key != "another" || found.Coordinators[1].ErrorCode != 0 ||
+			found.Coordinators[1].NodeID != 1 {
 			t.Errorf("v%d: %+v", version, found)
 		}
 	}

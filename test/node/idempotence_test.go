@@ -85,7 +85,8 @@ func TestB062_rejected_batch_keeps_the_sequence(t *testing.T) {
 	broken := bytes.Clone(first)
 	broken[len(broken)-2] ^= 1
 	c.wantAppend(tp, broken, 2, -1)
-	if p := do[*kmsg.ProduceResponse](c, 9, produceRequest(9, 7, tp, 0, bytes.Clone(first))).Topics[0].Partitions[0]; p.ErrorCode != 21 {
+	if p := do[*kmsg.ProduceResponse](c, 9,
+		produceRequest(9, 7, tp, 0, bytes.Clone(first))).Topics[0].Partitions[0]; p.ErrorCode != 21 {
 		t.Errorf("acks=7: error %d", p.ErrorCode)
 	}
 	if p := c.produce(9, tp, 4, bytes.Clone(first)); p.ErrorCode != 3 {
@@ -179,7 +180,8 @@ func TestInitProducerId(t *testing.T) {
 	}
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.ProducerID = 7
-	if got := do[*kmsg.InitProducerIDResponse](c, 3, req); got.ErrorCode != 42 || got.ProducerID != -1 || got.ProducerEpoch != -1 {
+	if got := do[*kmsg.InitProducerIDResponse](c, 3, req); got.ErrorCode != 42 || got.ProducerID != -1 ||
+		got.ProducerEpoch != -1 {
 		t.Errorf("id without epoch: %+v", got)
 	}
 	empty := ""

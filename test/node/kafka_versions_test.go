@@ -12,10 +12,12 @@ import (
 // notYet maps the APIs that Apache Kafka advertises and Stele does not to the capability that they belong to.
 var notYet = map[int16]string{
 	17: "security", 36: "security",
-	76: "share groups", 77: "share groups", 78: "share groups", 79: "share groups", 83: "share groups", 84: "share groups", 85: "share groups", 86: "share groups", 87: "share groups",
+	76: "share groups", 77: "share groups", 78: "share groups", 79: "share groups", 83: "share groups",
+	84: "share groups", 85: "share groups", 86: "share groups", 87: "share groups",
 	90: "share groups", 91: "share groups", 92: "share groups",
 	88: "streams groups", 89: "streams groups", 93: "streams groups",
-	52: "never: Kafka's own consensus", 53: "never: Kafka's own consensus", 54: "never: Kafka's own consensus", 82: "never: Kafka's own consensus",
+	52: "never: Kafka's own consensus", 53: "never: Kafka's own consensus", 54: "never: Kafka's own consensus",
+	82: "never: Kafka's own consensus",
 }
 
 // featuresNotYet is the equivalent of notYet for feature flags.
@@ -68,16 +70,19 @@ func TestSameVersionsAsKafka(t *testing.T) {
 				case ok && why != "":
 					t.Errorf("%s v%d: %s is served now; take it off the list", listener, version, name)
 				case !ok && why == "":
-					t.Errorf("%s v%d: %s %d to %d is missing", listener, version, name, want.MinVersion, want.MaxVersion)
+					t.Errorf("%s v%d: %s %d to %d is missing", listener, version, name, want.MinVersion,
+						want.MaxVersion)
 				case ok && (got.MinVersion != want.MinVersion || got.MaxVersion != want.MaxVersion):
-					t.Errorf("%s v%d: %s is %d to %d, at Kafka %d to %d", listener, version, name, got.MinVersion, got.MaxVersion, want.MinVersion, want.MaxVersion)
+					t.Errorf("%s v%d: %s is %d to %d, at Kafka %d to %d", listener, version, name, got.MinVersion,
+						got.MaxVersion, want.MinVersion, want.MaxVersion)
 				}
 			}
 			for key := range have {
 				t.Errorf("%s v%d: Kafka does not advertise %s here", listener, version, kmsg.NameForKey(key))
 			}
 			sameFeatures(t, kafka, ours)
-			if ours.ErrorCode != kafka.ErrorCode || ours.ThrottleMillis != kafka.ThrottleMillis || ours.ZkMigrationReady != kafka.ZkMigrationReady {
+			if ours.ErrorCode != kafka.ErrorCode || ours.ThrottleMillis != kafka.ThrottleMillis ||
+				ours.ZkMigrationReady != kafka.ZkMigrationReady {
 				t.Errorf("%s v%d: %+v", listener, version, ours)
 			}
 		}
@@ -94,7 +99,8 @@ func sameFeatures(t *testing.T, kafka, ours *kmsg.ApiVersionsResponse) {
 		got, ok := supported[f.Name]
 		delete(supported, f.Name)
 		if why := featuresNotYet[f.Name]; ok == (why != "") || ok && got != [2]int16{f.MinVersion, f.MaxVersion} {
-			t.Errorf("v%d: feature %s is %v, there %t, at Kafka %d to %d", ours.Version, f.Name, got, ok, f.MinVersion, f.MaxVersion)
+			t.Errorf("v%d: feature %s is %v, there %t, at Kafka %d to %d", ours.Version, f.Name, got, ok, f.MinVersion,
+				f.MaxVersion)
 		}
 	}
 	finalized := map[string][2]int16{}
@@ -104,8 +110,10 @@ func sameFeatures(t *testing.T, kafka, ours *kmsg.ApiVersionsResponse) {
 	for _, f := range kafka.FinalizedFeatures {
 		got, ok := finalized[f.Name]
 		delete(finalized, f.Name)
-		if why := featuresNotYet[f.Name]; ok == (why != "") || ok && got != [2]int16{f.MinVersionLevel, f.MaxVersionLevel} {
-			t.Errorf("v%d: feature %s is finalized at %v, there %t, at Kafka at %d", ours.Version, f.Name, got, ok, f.MaxVersionLevel)
+		if why := featuresNotYet[f.Name]; ok == (why != "") ||
+			ok && got != [2]int16{f.MinVersionLevel, f.MaxVersionLevel} {
+			t.Errorf("v%d: feature %s is finalized at %v, there %t, at Kafka at %d", ours.Version, f.Name, got, ok,
+				f.MaxVersionLevel)
 		}
 	}
 	for name := range supported {
@@ -141,7 +149,8 @@ func TestRebootstrapRequired(t *testing.T) {
 			c := dial()
 			got, want := do[*kmsg.ApiVersionsResponse](c, 5, req), recordedVersions(t, listener+"-"+name+"-v5", 5)
 			if got.ErrorCode != want.ErrorCode || (len(got.ApiKeys) == 0) != (len(want.ApiKeys) == 0) {
-				t.Errorf("%s, %s: error %d with %d APIs, at Kafka %d with %d", listener, name, got.ErrorCode, len(got.ApiKeys), want.ErrorCode, len(want.ApiKeys))
+				t.Errorf("%s, %s: error %d with %d APIs, at Kafka %d with %d", listener, name, got.ErrorCode,
+					len(got.ApiKeys), want.ErrorCode, len(want.ApiKeys))
 			}
 			// The connection stays open in every case.
 			if got := do[*kmsg.ApiVersionsResponse](c, 4, apiVersions()); got.ErrorCode != 0 {

@@ -53,19 +53,25 @@ func TestDescribeLogDirs(t *testing.T) {
 			t.Fatalf("v%d: %+v", version, all)
 		}
 		for _, dir := range all.Dirs {
-			if known := dir.TotalBytes > dir.UsableBytes && dir.UsableBytes > 0; dir.ErrorCode != 0 || known != (version >= 4) || !known && dir.TotalBytes != -1 || dir.IsCordoned {
+			if known := dir.TotalBytes > dir.UsableBytes && dir.UsableBytes > 0; dir.ErrorCode != 0 ||
+				known != (version >= 4) || !known && dir.TotalBytes != -1 || dir.IsCordoned {
 				t.Errorf("v%d: %+v", version, dir)
 			}
 		}
-		if mine, others := replicasOf(all, tp), replicasOf(all, other); len(mine) != 3 || len(others) != 1 || mine[0].Size != 0 || mine[1].Size < 100000 || mine[1].Size > 101000 || mine[1].OffsetLag != 0 || mine[1].IsFuture {
+		if mine, others := replicasOf(all, tp), replicasOf(all, other); len(mine) != 3 || len(others) != 1 ||
+			mine[0].Size != 0 || mine[1].Size < 100000 || mine[1].Size > 101000 || mine[1].OffsetLag != 0 ||
+			mine[1].IsFuture {
 			t.Errorf("v%d: %+v, %+v", version, mine, others)
 		}
-		none := do[*kmsg.DescribeLogDirsResponse](c, version, &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{}})
+		none := do[*kmsg.DescribeLogDirsResponse](c, version,
+			&kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{}})
 		if len(none.Dirs) != 2 || len(none.Dirs[0].Topics)+len(none.Dirs[1].Topics) != 0 {
 			t.Errorf("v%d, no topics: %+v", version, none)
 		}
-		some := do[*kmsg.DescribeLogDirsResponse](c, version, logDirsRequest(logDirsOf(tp, 1, 99, 1), logDirsOf(topic{name: "no-such-topic"}, 0), logDirsOf(other)))
-		if mine, others := replicasOf(some, tp), replicasOf(some, other); len(some.Dirs) != 2 || len(mine) != 1 || mine[1].Size < 100000 || len(others) != 0 {
+		some := do[*kmsg.DescribeLogDirsResponse](c, version,
+			logDirsRequest(logDirsOf(tp, 1, 99, 1), logDirsOf(topic{name: "no-such-topic"}, 0), logDirsOf(other)))
+		if mine, others := replicasOf(some, tp), replicasOf(some, other); len(some.Dirs) != 2 || len(mine) != 1 ||
+			mine[1].Size < 100000 || len(others) != 0 {
 			t.Errorf("v%d, some topics: %+v", version, some)
 		}
 	}
@@ -92,11 +98,15 @@ func TestDescribeLogDirs(t *testing.T) {
 	if code := c.alter(ofBroker, "1", set("cordoned.log.dirs", "*")); code != 0 {
 		t.Fatalf("cordon all: %d", code)
 	}
-	c.eventually("no topic can be made", func() bool { return c.create(7, true, topicSpec{name: "none", partitions: 1})["none"] == 38 })
+	c.eventually("no topic can be made", func() bool {
+		return c.create(7, true, topicSpec{name: "none", partitions: 1})["none"] == 38
+	})
 	if code := c.alter(ofBroker, "1", unset("cordoned.log.dirs")); code != 0 {
 		t.Fatalf("uncordon: %d", code)
 	}
-	c.eventually("topics can be made again", func() bool { return c.create(7, true, topicSpec{name: "none", partitions: 1})["none"] == 0 })
+	c.eventually("topics can be made again", func() bool {
+		return c.create(7, true, topicSpec{name: "none", partitions: 1})["none"] == 0
+	})
 }
 
 func TestLogDirsRelative(t *testing.T) {
@@ -114,7 +124,9 @@ func TestLogDirsRelative(t *testing.T) {
 	if code := c.alter(ofBroker, "1", set("cordoned.log.dirs", n.dir)); code != 0 {
 		t.Fatalf("cordon: %d", code)
 	}
-	c.eventually("it is cordoned", func() bool { return do[*kmsg.DescribeLogDirsResponse](c, 5, logDirsRequest()).Dirs[0].IsCordoned })
+	c.eventually("it is cordoned", func() bool {
+		return do[*kmsg.DescribeLogDirsResponse](c, 5, logDirsRequest()).Dirs[0].IsCordoned
+	})
 }
 
 func TestDescribeLogDirsOffline(t *testing.T) {
@@ -136,7 +148,8 @@ func TestDescribeLogDirsOffline(t *testing.T) {
 	c.eventually("the directory is offline", func() bool {
 		all := do[*kmsg.DescribeLogDirsResponse](c, 5, logDirsRequest())
 		i := slices.IndexFunc(all.Dirs, func(d kmsg.DescribeLogDirsResponseDir) bool { return d.Dir == bad })
-		return len(all.Dirs) == 2 && i >= 0 && all.Dirs[i].ErrorCode == 56 && all.Dirs[i].TotalBytes == -1 && all.Dirs[i].UsableBytes == -1 && len(all.Dirs[i].Topics) == 0 &&
+		return len(all.Dirs) == 2 && i >= 0 && all.Dirs[i].ErrorCode == 56 && all.Dirs[i].TotalBytes == -1 &&
+			all.Dirs[i].UsableBytes == -1 && len(all.Dirs[i].Topics) == 0 &&
 			all.Dirs[1-i].ErrorCode == 0 && all.Dirs[1-i].TotalBytes > 0 && len(replicasOf(all, tp)) == 1
 	})
 }
@@ -158,7 +171,8 @@ func TestB086_disk_reserve_rejects_only_produce(t *testing.T) {
 		refused = c.produce(9, tp, 0, sized(1000, 1))
 		return refused.ErrorCode != 0
 	})
-	if refused.ErrorCode != 56 || refused.ErrorMessage == nil || !strings.Contains(*refused.ErrorMessage, "log.dir.reserve.bytes") || refused.BaseOffset != -1 {
+	if refused.ErrorCode != 56 || refused.ErrorMessage == nil ||
+		!strings.Contains(*refused.ErrorMessage, "log.dir.reserve.bytes") || refused.BaseOffset != -1 {
 		t.Errorf("%+v", refused)
 	}
 	if old := c.produce(3, tp, 0, sized(1000, 1)); old.ErrorCode != 6 {
@@ -181,6 +195,7 @@ func TestB086_disk_reserve_rejects_only_produce(t *testing.T) {
 		t.Fatalf("alter: %d", code)
 	}
 	c.eventually("writes are back", func() bool {
-		return c.produce(9, tp, 0, sized(1000, 1)).ErrorCode == 0 && c.produce(9, other, 0, sized(1000, 1)).ErrorCode == 0
+		return c.produce(9, tp, 0, sized(1000, 1)).ErrorCode == 0 &&
+			c.produce(9, other, 0, sized(1000, 1)).ErrorCode == 0
 	})
 }

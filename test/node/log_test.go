@@ -73,7 +73,8 @@ func TestS034_seven_batches(t *testing.T) {
 	for sequence := range int32(7) {
 		c.wantAppend(tp, idempotent(4000, 0, sequence, 1), 0, int64(sequence))
 	}
-	if p := c.produce(9, tp, 0, idempotent(4000, 0, 2, 1)); p.ErrorCode != 0 || p.BaseOffset != 2 || p.LogAppendTime != stamp+2 {
+	if p := c.produce(9, tp, 0, idempotent(4000, 0, 2, 1)); p.ErrorCode != 0 || p.BaseOffset != 2 ||
+		p.LogAppendTime != stamp+2 {
 		t.Errorf("sequence 2 again: %+v, want base offset 2, append time %d", p, stamp+2)
 	}
 	c.wantAppend(tp, idempotent(4000, 0, 1, 1), 45, -1)
@@ -123,7 +124,9 @@ func TestS048_time_vectors(t *testing.T) {
 		}
 		c.mustProduce(tp, 0, batch(record.BuilderOptions{}, records...))
 	}
-	for target, want := range map[int64]found{85: {0, 100, 0}, 105: {3, 120, 0}, 119: {3, 120, 0}, 121: {-1, -1, -1}, -3: {3, 120, 0}} {
+	for target, want := range map[int64]found{
+		85: {0, 100, 0}, 105: {3, 120, 0}, 119: {3, 120, 0}, 121: {-1, -1, -1}, -3: {3, 120, 0},
+	} {
 		c.wantOffset(tp, target, want)
 	}
 	c.mustDeleteRecords(tp, 1)
@@ -175,8 +178,8 @@ func TestE074_derived_files_deleted(t *testing.T) {
 	check("after")
 }
 
-// TestE075_trailing_garbage_in_the_log: 300 random bytes appended to the active segment are truncated at startup with one
-// warning, after both clean and unclean shutdowns.
+// TestE075_trailing_garbage_in_the_log: 300 random bytes appended to the active segment are truncated at startup with
+// one warning, after both clean and unclean shutdowns.
 func TestE075_trailing_garbage_in_the_log(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*node){"stopped": func(n *node) { n.stop(t) }, "killed": (*node).Kill} {

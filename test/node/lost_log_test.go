@@ -67,7 +67,8 @@ func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
 		}
 		told := false
 		for line := range strings.Lines(n.Log()) {
-			told = told || strings.Contains(line, `"level":"ERROR"`) && strings.Contains(line, fmt.Sprintf("%q", tp.name)) && strings.Contains(line, "00000000000000000000.log")
+			told = told || strings.Contains(line, `"level":"ERROR"`) &&
+				strings.Contains(line, fmt.Sprintf("%q", tp.name)) && strings.Contains(line, "00000000000000000000.log")
 		}
 		if !told {
 			t.Errorf("unclean %v: no error in the log names the partition and the file:\n%s", unclean, n.Log())

@@ -46,7 +46,8 @@ func TestE036_timestamps_of_later_versions(t *testing.T) {
 			if p.ErrorCode != want || want != 0 && (p.Offset != -1 || p.Timestamp != -1 || p.LeaderEpoch != -1) {
 				t.Errorf("v%d, timestamp %d: %+v, want error %d", version, timestamp, p, want)
 			}
-			if timestamp == -2 && (p.Offset != 0 || version >= 4 && p.LeaderEpoch != 0 || version < 4 && p.LeaderEpoch != -1) {
+			if timestamp == -2 && (p.Offset != 0 || version >= 4 && p.LeaderEpoch != 0 ||
+				version < 4 && p.LeaderEpoch != -1) {
 				t.Errorf("v%d, earliest: %+v", version, p)
 			}
 		}
@@ -92,7 +93,8 @@ func TestB001_time_lookup_inside_batches(t *testing.T) {
 				}
 				p := c.offset(version, tp, 0, target, -1)
 				if got := (found{p.Offset, p.Timestamp, p.LeaderEpoch}); p.ErrorCode != 0 || got != want {
-					t.Errorf("%v, v%d, target %d: error %d, %+v, want %+v", codec, version, target, p.ErrorCode, got, want)
+					t.Errorf("%v, v%d, target %d: error %d, %+v, want %+v", codec, version, target, p.ErrorCode, got,
+						want)
 				}
 			}
 		}
@@ -111,7 +113,8 @@ func TestB033_time_past_the_newest(t *testing.T) {
 	c.mustDeleteRecords(deleted, 2)
 	for name, tp := range map[string]topic{"data": data, "empty": empty, "deleted": deleted} {
 		for version := int16(1); version <= 11; version++ {
-			if p := c.offset(version, tp, 0, 3000, -1); p.ErrorCode != 0 || p.Offset != -1 || p.Timestamp != -1 || p.LeaderEpoch != -1 {
+			if p := c.offset(version, tp, 0, 3000, -1); p.ErrorCode != 0 || p.Offset != -1 || p.Timestamp != -1 ||
+				p.LeaderEpoch != -1 {
 				t.Errorf("%s, v%d: %+v", name, version, p)
 			}
 		}
@@ -135,7 +138,8 @@ func TestB035_start_inside_a_batch(t *testing.T) {
 		if p := c.offset(4, tp, 0, -2, -1); p.Offset != 4 {
 			t.Errorf("%s: earliest %d, want 4", when, p.Offset)
 		}
-		if found := batches(t, c.stored(tp, 4)); len(found) != 1 || found[0].BaseOffset() != 0 || found[0].Count() != 10 {
+		if found := batches(t, c.stored(tp, 4)); len(found) != 1 || found[0].BaseOffset() != 0 ||
+			found[0].Count() != 10 {
 			t.Errorf("%s: fetch at 4 has %d batches", when, len(found))
 		}
 		if p := c.fetch(12, at(tp, 3)); p.ErrorCode != 1 {
@@ -163,7 +167,8 @@ func TestB090_largest_timestamp(t *testing.T) {
 	var topics []topic
 	for _, codec := range []record.Codec{record.None, record.Gzip, record.Snappy, record.LZ4, record.Zstd} {
 		tp := c.topic(1)
-		c.mustProduce(tp, 0, batch(record.BuilderOptions{Codec: codec}, rec{10, nil, nil}, rec{30, nil, nil}, rec{20, nil, nil}))
+		c.mustProduce(tp, 0, batch(record.BuilderOptions{Codec: codec}, rec{10, nil, nil}, rec{30, nil, nil},
+			rec{20, nil, nil}))
 		c.mustProduce(tp, 0, batch(record.BuilderOptions{Codec: codec}, rec{5, nil, nil}))
 		topics = append(topics, tp)
 	}

@@ -43,7 +43,8 @@ func (c *client) page(limit int32, from *cursor, names ...string) string {
 		}
 		var ids []string
 		for _, p := range topic.Partitions {
-			if p.ErrorCode != 0 || p.LeaderID != 1 || p.LeaderEpoch < 0 || !slices.Equal(p.Replicas, []int32{1}) || !slices.Equal(p.ISR, []int32{1}) || len(p.OfflineReplicas) != 0 ||
+			if p.ErrorCode != 0 || p.LeaderID != 1 || p.LeaderEpoch < 0 || !slices.Equal(p.Replicas, []int32{1}) ||
+				!slices.Equal(p.ISR, []int32{1}) || len(p.OfflineReplicas) != 0 ||
 				p.EligibleLeaderReplicas == nil || p.LastKnownELR == nil {
 				c.t.Errorf("%s-%d: %+v", *topic.Topic, p.Partition, p)
 			}
@@ -67,7 +68,10 @@ func TestDescribeTopicPartitions(t *testing.T) {
 	t.Parallel()
 	n := start(t, "max.request.partition.size.limit=6")
 	c := n.dial(t)
-	for _, w := range []topicSpec{{name: "aa", partitions: 3}, {name: "bb", partitions: 5}, {name: "cc", partitions: 1}, {name: "dd", partitions: 2}} {
+	for _, w := range []topicSpec{
+		{name: "aa", partitions: 3}, {name: "bb", partitions: 5}, {name: "cc", partitions: 1},
+		{name: "dd", partitions: 2},
+	} {
 		c.createTopic(w.name, int(w.partitions))
 	}
 	for i, row := range []struct {

@@ -8,7 +8,8 @@ import (
 	"testing"
 	"time"
 
-	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it a result from before a change of the node is taken from the cache
+	// what is built and run: without it a result from before a change of the node is taken from the cache
+	_ "github.com/stelelog/stele/internal/cli"
 	"github.com/stelelog/stele/test/harness"
 )
 

@@ -87,7 +87,8 @@ func TestS002_log_append_time(t *testing.T) {
 	}
 	raw := c.stored(tp, 0)
 	b := batches(t, raw)[0]
-	if b.Attributes() != 8 || b.MaxTimestamp() != p.LogAppendTime || !bytes.Equal(b.Payload(), exampleA()[record.HeaderSize:]) {
+	if b.Attributes() != 8 || b.MaxTimestamp() != p.LogAppendTime ||
+		!bytes.Equal(b.Payload(), exampleA()[record.HeaderSize:]) {
 		t.Errorf("attributes %04x, max timestamp %d, records %x", b.Attributes(), b.MaxTimestamp(), b.Payload())
 	}
 	for _, r := range recordsOf(t, raw) {
@@ -241,11 +242,14 @@ func TestS009_compacted_topic_wants_keys(t *testing.T) {
 	c := shared(t).dial(t)
 	tp := c.topic(1, "cleanup.policy=compact")
 	c.mustProduce(tp, 0, plain(3, stamp))
-	bad := batch(record.BuilderOptions{}, rec{stamp, []byte("a"), nil}, rec{stamp, nil, []byte("b")}, rec{stamp, []byte("c"), nil})
+	bad := batch(record.BuilderOptions{}, rec{stamp, []byte("a"), nil}, rec{stamp, nil, []byte("b")},
+		rec{stamp, []byte("c"), nil})
 	for version, want := range map[int16]string{7: "[]", 8: "[1]", 9: "[1]", 13: "[1]"} {
 		p := c.rejected(version, tp, bytes.Clone(bad), 87)
-		if got := fmt.Sprint(errorRecords(t, p)); got != want || (version >= 8) != (deref(p.ErrorMessage) != "") || p.LogStartOffset != 0 {
-			t.Errorf("v%d: records %s, message %q, log start %d; want records %s", version, got, deref(p.ErrorMessage), p.LogStartOffset, want)
+		if got := fmt.Sprint(errorRecords(t, p)); got != want || (version >= 8) != (deref(p.ErrorMessage) != "") ||
+			p.LogStartOffset != 0 {
+			t.Errorf("v%d: records %s, message %q, log start %d; want records %s", version, got, deref(p.ErrorMessage),
+				p.LogStartOffset, want)
 		}
 	}
 }
@@ -256,7 +260,8 @@ func TestB029_bad_records_beside_good_partitions(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2, "cleanup.policy=compact")
-	bad := batch(record.BuilderOptions{}, rec{stamp, nil, []byte("a")}, rec{stamp, []byte("b"), nil}, rec{stamp, nil, []byte("c")})
+	bad := batch(record.BuilderOptions{}, rec{stamp, nil, []byte("a")}, rec{stamp, []byte("b"), nil},
+		rec{stamp, nil, []byte("c")})
 	for version := int16(3); version <= 13; version++ {
 		req := produceRequest(version, -1, tp, 0, bytes.Clone(bad))
 		addProduce(req, tp, 1, plain(2, stamp))
@@ -282,7 +287,8 @@ func TestB029_bad_records_beside_good_partitions(t *testing.T) {
 func TestS010_time_limits(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
-	tp := c.topic(1, "message.timestamp.after.max.ms=3600000", "message.timestamp.before.max.ms=60000", "cleanup.policy=compact")
+	tp := c.topic(1, "message.timestamp.after.max.ms=3600000", "message.timestamp.before.max.ms=60000",
+		"cleanup.policy=compact")
 	now := time.Now().UnixMilli()
 	key := []byte("k")
 	one := func(at int64) []byte { return batch(record.BuilderOptions{}, rec{now, key, nil}, rec{at, key, nil}) }
@@ -363,7 +369,10 @@ func TestS015_codecs(t *testing.T) {
 	body := exampleA()[record.HeaderSize:]
 	bare := append([]byte{byte(len(body)), byte(len(body)-1) << 2}, body...) // one literal
 	packed := withBody(exampleA(), 4, zstdOf(body))
-	for name, b := range map[string][]byte{"gzip": exampleD(), "lz4": exampleE(), "snappy": exampleS(), "bare snappy": withBody(exampleA(), 2, bare), "zstd": packed} {
+	for name, b := range map[string][]byte{
+		"gzip": exampleD(), "lz4": exampleE(), "snappy": exampleS(), "bare snappy": withBody(exampleA(), 2, bare),
+		"zstd": packed,
+	} {
 		tp := c.topic(1)
 		if p := c.produce(7, tp, 0, bytes.Clone(b)); p.ErrorCode != 0 {
 			t.Errorf("%s: error %d %s", name, p.ErrorCode, deref(p.ErrorMessage))
@@ -383,7 +392,8 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 	n := start(t, "log.cleaner.backoff.ms=20")
 	c := n.dial(t)
 	plainOne := func(from int) []byte {
-		return batch(record.BuilderOptions{}, rec{stamp, []byte("a"), fmt.Append(nil, from)}, rec{stamp + 1, []byte("b"), fmt.Append(nil, from+1)}, rec{stamp + 2, fmt.Append(nil, "c", from), nil})
+		return batch(record.BuilderOptions{}, rec{stamp, []byte("a"), fmt.Append(nil, from)},
+			rec{stamp + 1, []byte("b"), fmt.Append(nil, from+1)}, rec{stamp + 2, fmt.Append(nil, "c", from), nil})
 	}
 	bare := func(from int) []byte {
 		b := plainOne(from)
@@ -403,7 +413,9 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 		return withBody(b, 2, out)
 	}
 	for name, pack := range map[string]func(int) []byte{"bare": bare, "chunks": chunks} {
-		for kind, settings := range map[string][]string{"plain": nil, "compacted": {"cleanup.policy=compact"}, "gzip": {"compression.type=gzip"}} {
+		for kind, settings := range map[string][]string{
+			"plain": nil, "compacted": {"cleanup.policy=compact"}, "gzip": {"compression.type=gzip"},
+		} {
 			tp := c.topic(1, settings...)
 			c.mustProduce(tp, 0, pack(10))
 			raw := c.stored(tp, 0)
@@ -419,7 +431,8 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 			}
 		}
 		// The cleaner also reads both framings and keeps each key's last value.
-		tp := c.topic(1, "cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "segment.ms=1", "delete.retention.ms=100000000")
+		tp := c.topic(1, "cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "segment.ms=1",
+			"delete.retention.ms=100000000")
 		for i := range 4 {
 			b := pack(20 + i)
 			now := time.Now().UnixMilli() + int64(10*i)
@@ -510,10 +523,15 @@ func TestS018_topic_compression(t *testing.T) {
 	c.mustProduce(tp, 0, exampleC())
 	raw := c.stored(tp, 0)
 	found := batches(t, raw)
-	if found[0].Codec() != record.Gzip || found[0].BaseTimestamp() != stamp || found[1].ProducerID() != 4000 || found[1].ProducerEpoch() != 5 || found[1].BaseSequence() != 0 {
-		t.Errorf("codec %v, base timestamp %d, producer %d/%d/%d", found[0].Codec(), found[0].BaseTimestamp(), found[1].ProducerID(), found[1].ProducerEpoch(), found[1].BaseSequence())
+	if found[0].Codec() != record.Gzip || found[0].BaseTimestamp() != stamp || found[1].ProducerID() != 4000 ||
+		found[1].ProducerEpoch() != 5 || found[1].BaseSequence() != 0 {
+		t.Errorf("codec %v, base timestamp %d, producer %d/%d/%d", found[0].Codec(), found[0].BaseTimestamp(),
+			found[1].ProducerID(), found[1].ProducerEpoch(), found[1].BaseSequence())
 	}
-	want := []stored{{0, stamp, "k1", "v1", "", ""}, {1, stamp + 5, "k2", "v2", "", ""}, {2, stamp, "", "", "kv", `h1="x"(false) h2=""(true) `}}
+	want := []stored{
+		{0, stamp, "k1", "v1", "", ""}, {1, stamp + 5, "k2", "v2", "", ""},
+		{2, stamp, "", "", "kv", `h1="x"(false) h2=""(true) `},
+	}
 	if got := recordsOf(t, raw); fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
@@ -539,7 +557,9 @@ func TestS020_unused_attribute_bits(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	odd := resealed(put16(exampleA(), atAttributes, 0x0180))
-	for setting, want := range map[string]int16{"message.timestamp.type=CreateTime": 0x0180, "message.timestamp.type=LogAppendTime": 8} {
+	for setting, want := range map[string]int16{
+		"message.timestamp.type=CreateTime": 0x0180, "message.timestamp.type=LogAppendTime": 8,
+	} {
 		tp := c.topic(1, setting)
 		c.mustProduce(tp, 0, bytes.Clone(odd))
 		if b := batches(t, c.stored(tp, 0))[0]; b.Attributes() != want {

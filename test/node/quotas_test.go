@@ -57,7 +57,8 @@ func alterQuotasRequest(validateOnly bool, changes ...quotaChange) *kmsg.AlterCl
 func (c *client) alterQuotas(version int16, validateOnly bool, changes ...quotaChange) []int16 {
 	c.t.Helper()
 	var codes []int16
-	for i, entry := range do[*kmsg.AlterClientQuotasResponse](c, version, alterQuotasRequest(validateOnly, changes...)).Entries {
+	for i, entry := range do[*kmsg.AlterClientQuotasResponse](c, version,
+		alterQuotasRequest(validateOnly, changes...)).Entries {
 		var parts entity
 		for _, part := range entry.Entity {
 			name := "<default>"
@@ -149,7 +150,8 @@ func TestM054_client_quotas(t *testing.T) {
 	n := start(t)
 	c := n.dial(t)
 	for version := int16(0); version <= 1; version++ {
-		if codes := c.alterQuotas(version, true, quotaChange{who("user", "ann"), []quota{{producerRate, 1}}}); !slices.Equal(codes, []int16{0}) {
+		if codes := c.alterQuotas(version, true,
+			quotaChange{who("user", "ann"), []quota{{producerRate, 1}}}); !slices.Equal(codes, []int16{0}) {
 			t.Errorf("v%d, validate only: %v", version, codes)
 		}
 		if lines, code := c.quotas(version, false); len(lines) > 0 || code != 0 {
@@ -200,11 +202,14 @@ func TestM054_client_quotas(t *testing.T) {
 	c = n.dial(t)
 	check()
 
-	if codes := n.controller(t).alterQuotas(1, false, quotaChange{who("user", "ann"), []quota{{producerRate, 2000}, {"request_percentage", 0}, {"consumer_byte_rate", 0}}}); !slices.Equal(codes, []int16{0}) {
+	if codes := n.controller(t).alterQuotas(1, false, quotaChange{
+		who("user", "ann"), []quota{{producerRate, 2000}, {"request_percentage", 0}, {"consumer_byte_rate", 0}},
+	}); !slices.Equal(codes, []int16{0}) {
 		t.Errorf("at the controller: %v", codes)
 	}
 	c.wantQuotas([]string{"user=ann producer_byte_rate:2000"}, true, byName("user", "ann"))
-	if codes := c.alterQuotas(1, false, quotaChange{who("user", "ann"), []quota{{producerRate, 0}}}, quotaChange{who("user", "nobody"), []quota{{producerRate, 0}}}); !slices.Equal(codes, []int16{0, 0}) {
+	if codes := c.alterQuotas(1, false, quotaChange{who("user", "ann"), []quota{{producerRate, 0}}},
+		quotaChange{who("user", "nobody"), []quota{{producerRate, 0}}}); !slices.Equal(codes, []int16{0, 0}) {
 		t.Errorf("removal: %v", codes)
 	}
 	c.wantQuotas([]string{annApp}, false, byName("user", "ann"))
@@ -241,12 +246,17 @@ func TestM054_client_quota_faults(t *testing.T) {
 		}
 		c.wantQuotas([]string{"user=after " + name + " producer_byte_rate:5"}, false, byName("user", "after "+name))
 	}
-	if codes := c.alterQuotas(1, false, quotaChange{who("user", "a"), fine}, quotaChange{who("user", "a"), fine}); !slices.Equal(codes, []int16{42, 42}) {
+	if codes := c.alterQuotas(1, false, quotaChange{who("user", "a"), fine},
+		quotaChange{who("user", "a"), fine}); !slices.Equal(codes, []int16{42, 42}) {
 		t.Errorf("entity twice: %v", codes)
 	}
 	c.wantQuotas(nil, false, byName("user", "a"))
-	if codes := c.alterQuotas(1, true, quotaChange{who("user", "a"), []quota{{producerRate, 1.00000001}}}, quotaChange{who("ip", "::1"), []quota{{"connection_creation_rate", 1}}},
-		quotaChange{who("ip", "localhost"), []quota{{"connection_creation_rate", 1}}}, quotaChange{who("user", "a"), nil}); !slices.Equal(codes, []int16{42, 0, 0, 42}) {
+	if codes := c.alterQuotas(1, true, quotaChange{who("user", "a"), []quota{{producerRate, 1.00000001}}}, quotaChange{
+		who("ip", "::1"), []quota{{"connection_creation_rate", 1}},
+	},
+		quotaChange{
+			who("ip", "localhost"), []quota{{"connection_creation_rate", 1}},
+		}, quotaChange{who("user", "a"), nil}); !slices.Equal(codes, []int16{42, 0, 0, 42}) {
 		t.Errorf("an entity twice, an address and a host: %v", codes)
 	}
 	if codes := c.alterQuotas(1, false); len(codes) != 0 {

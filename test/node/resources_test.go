@@ -81,20 +81,37 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 		target altered
 		want   int16
 	}{
-		"group":                {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "50000")}}, 0},
-		"unknown name":         {altered{ofGroup, "g", []alteration{set("no.such", "1")}}, 40},
-		"no number":            {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "x")}}, 40},
-		"below the bound":      {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "44999")}}, 40},
-		"above the bound":      {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "60001")}}, 40},
-		"heartbeat":            {altered{ofGroup, "g", []alteration{set("consumer.heartbeat.interval.ms", "15001")}}, 40},
-		"no group":             {altered{ofGroup, "", []alteration{set("consumer.session.timeout.ms", "50000")}}, 42},
-		"append":               {altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 40},
-		"append to a number":   {altered{ofGroup, "g", []alteration{add("consumer.session.timeout.ms", "1")}}, 40},
-		"deliveries":           {altered{ofGroup, "g", []alteration{set("share.delivery.count.limit", "11")}}, 40},
-		"reset by duration":    {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:PT1H")}}, 40},
-		"reset by nothing":     {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:P")}}, 40},
-		"reset to the past":    {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:-PT1S")}}, 40},
-		"subscription":         {altered{ofMetrics, "m", []alteration{set("interval.ms", "100"), set("metrics", "org.apache."), set("match", "client_id=a.*, client_software_name=b")}}, 0},
+		"group":           {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "50000")}}, 0},
+		"unknown name":    {altered{ofGroup, "g", []alteration{set("no.such", "1")}}, 40},
+		"no number":       {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "x")}}, 40},
+		"below the bound": {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "44999")}}, 40},
+		"above the bound": {altered{ofGroup, "g", []alteration{set("consumer.session.timeout.ms", "60001")}}, 40},
+		"heartbeat": {
+			altered{ofGroup, "g", []alteration{set("consumer.heartbeat.interval.ms", "15001")}}, 40,
+		},
+		"no group": {altered{ofGroup, "", []alteration{set("consumer.session.timeout.ms", "50000")}}, 42},
+		"append": {
+			altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 40,
+		},
+		"append to a number": {altered{ofGroup, "g", []alteration{add("consumer.session.timeout.ms", "1")}}, 40},
+		"deliveries":         {altered{ofGroup, "g", []alteration{set("share.delivery.count.limit", "11")}}, 40},
+		"reset by duration": {
+			altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:PT1H")}}, 40,
+		},
+		"reset by nothing": {
+			altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:P")}}, 40,
+		},
+		"reset to the past": {
+			altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:-PT1S")}}, 40,
+		},
+		"subscription": {
+			altered{
+				ofMetrics, "m", []alteration{
+					set("interval.ms", "100"), set("metrics", "org.apache."),
+					set("match", "client_id=a.*, client_software_name=b"),
+				},
+			}, 0,
+		},
 		"metrics name":         {altered{ofMetrics, "m", []alteration{set("no.such", "1")}}, 42},
 		"metrics too often":    {altered{ofMetrics, "m", []alteration{set("interval.ms", "99")}}, 42},
 		"metrics too seldom":   {altered{ofMetrics, "m", []alteration{set("interval.ms", "3600001")}}, 42},
@@ -108,7 +125,8 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 		"subscription, delete": {altered{ofMetrics, "gone", []alteration{unset("interval.ms")}}, 0},
 	} {
 		for where, c := range map[string]*client{"broker": c, "controller": controller} {
-			if got := c.alterAll(1, true, row.target)[0]; got.ErrorCode != row.want || (row.want != 0) != (deref(got.ErrorMessage) != "") {
+			if got := c.alterAll(1, true, row.target)[0]; got.ErrorCode != row.want ||
+				(row.want != 0) != (deref(got.ErrorMessage) != "") {
 				t.Errorf("%s at the %s: %d %q, want %d", name, where, got.ErrorCode, deref(got.ErrorMessage), row.want)
 			}
 			if row.want == 0 {
@@ -122,10 +140,12 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 	c.wantConfig(ofMetrics, "m", "interval.ms", "100", kmsg.ConfigSource(7))
 	c.wantConfig(ofMetrics, "m", "match", "client_id=a.*, client_software_name=b", kmsg.ConfigSource(7))
 	c.wantConfig(ofMetrics, "none", "interval.ms", "300000", kmsg.ConfigSourceDefaultConfig)
-	if entry := c.config(ofGroup, "g", "consumer.session.timeout.ms"); len(entry.ConfigSynonyms) != 2 || entry.ConfigSynonyms[1].Name != "group.consumer.session.timeout.ms" {
+	if entry := c.config(ofGroup, "g", "consumer.session.timeout.ms"); len(entry.ConfigSynonyms) != 2 ||
+		entry.ConfigSynonyms[1].Name != "group.consumer.session.timeout.ms" {
 		t.Errorf("%+v", entry)
 	}
-	if entry := c.config(ofMetrics, "m", "metrics"); len(entry.ConfigSynonyms) != 1 || entry.ConfigSynonyms[0].Source != 7 {
+	if entry := c.config(ofMetrics, "m", "metrics"); len(entry.ConfigSynonyms) != 1 ||
+		entry.ConfigSynonyms[0].Source != 7 {
 		t.Errorf("%+v", entry)
 	}
 	if code := c.replace(2, false, ofMetrics, "m", "metrics=*"); code != 0 {
@@ -162,12 +182,15 @@ func TestControllerDescribesConfigs(t *testing.T) {
 			{ofLogger, "1", 0}, {ofLogger, "", 42}, {ofLogger, "99", 42}, {99, "x", 42},
 		} {
 			at, there := c.configs(version, r.kind, r.name), controller.configs(version, r.kind, r.name)
-			if at.ErrorCode != r.want || there.ErrorCode != r.want || len(at.Configs) != len(there.Configs) || r.want == 0 && len(at.Configs) == 0 {
-				t.Errorf("v%d, type %d %q: codes %d and %d, want %d; %d and %d settings", version, r.kind, r.name, at.ErrorCode, there.ErrorCode, r.want, len(at.Configs), len(there.Configs))
+			if at.ErrorCode != r.want || there.ErrorCode != r.want || len(at.Configs) != len(there.Configs) ||
+				r.want == 0 && len(at.Configs) == 0 {
+				t.Errorf("v%d, type %d %q: codes %d and %d, want %d; %d and %d settings", version, r.kind, r.name,
+					at.ErrorCode, there.ErrorCode, r.want, len(at.Configs), len(there.Configs))
 				continue
 			}
 			for i := range at.Configs {
-				if a, b := fmt.Sprintf("%+v", plainConfig(at.Configs[i])), fmt.Sprintf("%+v", plainConfig(there.Configs[i])); a != b {
+				if a, b := fmt.Sprintf("%+v", plainConfig(at.Configs[i])),
+					fmt.Sprintf("%+v", plainConfig(there.Configs[i])); a != b {
 					t.Errorf("v%d: broker has %s, controller %s", version, a, b)
 				}
 			}
@@ -177,7 +200,9 @@ func TestControllerDescribesConfigs(t *testing.T) {
 
 // plainConfig formats a config entry for comparison.
 func plainConfig(entry kmsg.DescribeConfigsResponseResourceConfig) []string {
-	out := []string{entry.Name, deref(entry.Value), fmt.Sprint(entry.Source, entry.ConfigType, entry.ReadOnly, entry.IsSensitive)}
+	out := []string{
+		entry.Name, deref(entry.Value), fmt.Sprint(entry.Source, entry.ConfigType, entry.ReadOnly, entry.IsSensitive),
+	}
 	for _, s := range entry.ConfigSynonyms {
 		out = append(out, s.Name, deref(s.Value), fmt.Sprint(s.Source))
 	}
@@ -210,7 +235,9 @@ func TestLoggers(t *testing.T) {
 		"a word":         {"x", set("root", "DEBUG"), 42},
 	} {
 		for where, c := range map[string]*client{"broker": c, "controller": n.controller(t)} {
-			if got := c.alterAll(1, false, altered{ofLogger, row.node, []alteration{row.change}})[0]; got.ErrorCode != row.want || deref(got.ErrorMessage) == "" {
+			if got := c.alterAll(1, false,
+				altered{ofLogger, row.node, []alteration{row.change}})[0]; got.ErrorCode != row.want ||
+				deref(got.ErrorMessage) == "" {
 				t.Errorf("%s at the %s: %d %q, want %d", name, where, got.ErrorCode, deref(got.ErrorMessage), row.want)
 			}
 		}
@@ -223,11 +250,15 @@ func TestLoggers(t *testing.T) {
 		t.Errorf("validate only: %d, then %s", code, level())
 	}
 	tp := c.topic(1)
-	got := c.alterAll(1, false, debug, altered{ofTopic, tp.name, []alteration{set("retention.ms", "1")}}, altered{ofTopic, "no-such-topic", nil})
-	if codes := []int16{got[0].ErrorCode, got[1].ErrorCode, got[2].ErrorCode}; !slices.Equal(codes, []int16{0, 0, 3}) || level() != "DEBUG" {
+	got := c.alterAll(1, false, debug, altered{
+		ofTopic, tp.name, []alteration{set("retention.ms", "1")},
+	}, altered{ofTopic, "no-such-topic", nil})
+	if codes := []int16{got[0].ErrorCode, got[1].ErrorCode, got[2].ErrorCode}; !slices.Equal(codes, []int16{0, 0, 3}) ||
+		level() != "DEBUG" {
 		t.Errorf("%v, then %s", codes, level())
 	}
-	if code := n.controller(t).alterAll(1, false, altered{ofLogger, "1", []alteration{set("root", "FATAL")}})[0].ErrorCode; code != 0 || level() != "FATAL" {
+	if code := n.controller(t).alterAll(1, false,
+		altered{ofLogger, "1", []alteration{set("root", "FATAL")}})[0].ErrorCode; code != 0 || level() != "FATAL" {
 		t.Errorf("at the controller: %d, then %s", code, level())
 	}
 	c.alter(ofLogger, "1", set("root", "INFO"))

@@ -79,7 +79,8 @@ func TestB042_idle_session(t *testing.T) {
 	for range 3 {
 		before := time.Now()
 		resp := s.next(100 * time.Millisecond)
-		if waited := time.Since(before); len(resp.Topics) != 0 || waited < 100*time.Millisecond || waited > 5*time.Second {
+		if waited := time.Since(before); len(resp.Topics) != 0 || waited < 100*time.Millisecond ||
+			waited > 5*time.Second {
 			t.Errorf("idle: %d topics after %v", len(resp.Topics), waited)
 		}
 	}
@@ -88,7 +89,8 @@ func TestB042_idle_session(t *testing.T) {
 	n.dial(t).mustProduce(tp, 17, exampleA())
 	before := time.Now()
 	p := c.only(c.response(13, req, correlation).(*kmsg.FetchResponse))
-	if waited := time.Since(before); p.Partition != 17 || len(p.RecordBatches) != len(exampleA()) || waited > testTimeout/2 {
+	if waited := time.Since(before); p.Partition != 17 || len(p.RecordBatches) != len(exampleA()) ||
+		waited > testTimeout/2 {
 		t.Errorf("partition %d with %d bytes after %v", p.Partition, len(p.RecordBatches), waited)
 	}
 }

@@ -20,7 +20,9 @@ var transactionalClients = map[string][]kgo.Opt{
 
 func kgoClient(t *testing.T, n *node, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(n.addr), kgo.AllowAutoTopicCreation(), kgo.MetadataMinAge(20 * time.Millisecond)}, opts...)...)
+	cl, err := kgo.NewClient(append([]kgo.Opt{
+		kgo.SeedBrokers(n.addr), kgo.AllowAutoTopicCreation(), kgo.MetadataMinAge(20 * time.Millisecond),
+	}, opts...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,18 +41,20 @@ func TestTransactionsOfAClient(t *testing.T) {
 			in := c.topic(3)
 			ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
 			defer cancel()
-			cl := kgoClient(t, n, append(opts, kgo.TransactionalID("client-"+in.name), kgo.DefaultProduceTopic(in.name))...)
+			cl := kgoClient(t, n, append(opts, kgo.TransactionalID("client-"+in.name),
+				kgo.DefaultProduceTopic(in.name))...)
 			want := 0
 			for i := range 20 {
 				if err := cl.BeginTransaction(); err != nil {
 					t.Fatal(err)
 				}
 				for k := range 10 {
-					cl.Produce(ctx, &kgo.Record{Value: fmt.Appendf(nil, "%d-%d", i, k)}, func(_ *kgo.Record, err error) {
-						if err != nil {
-							t.Errorf("transaction %d: %v", i, err)
-						}
-					})
+					cl.Produce(ctx, &kgo.Record{Value: fmt.Appendf(nil, "%d-%d", i, k)},
+						func(_ *kgo.Record, err error) {
+							if err != nil {
+								t.Errorf("transaction %d: %v", i, err)
+							}
+						})
 				}
 				if err := cl.Flush(ctx); err != nil {
 					t.Fatal(err)
@@ -63,7 +67,8 @@ func TestTransactionsOfAClient(t *testing.T) {
 					want += 10
 				}
 			}
-			reader := kgoClient(t, n, kgo.ConsumeTopics(in.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+			reader := kgoClient(t, n, kgo.ConsumeTopics(in.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+				kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 			seen := map[string]int{}
 			for len(seen) < want {
 				fetches := reader.PollFetches(ctx)
@@ -102,8 +107,11 @@ func TestTransactionsWithOffsets(t *testing.T) {
 			defer cancel()
 			turns := 0
 			session := func() *kgo.GroupTransactSession {
-				s, err := kgo.NewGroupTransactSession(append(opts, kgo.SeedBrokers(n.addr), kgo.TransactionalID("loop-"+in.name), kgo.DefaultProduceTopic(out.name), kgo.MetadataMinAge(20*time.Millisecond),
-					kgo.ConsumerGroup("loop-"+in.name), kgo.ConsumeTopics(in.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+				s, err := kgo.NewGroupTransactSession(append(opts, kgo.SeedBrokers(n.addr),
+					kgo.TransactionalID("loop-"+in.name), kgo.DefaultProduceTopic(out.name),
+					kgo.MetadataMinAge(20*time.Millisecond),
+					kgo.ConsumerGroup("loop-"+in.name), kgo.ConsumeTopics(in.name),
+					kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 					kgo.FetchMaxBytes(1000))...)
 				if err != nil {
 					t.Fatal(err)
@@ -122,11 +130,12 @@ func TestTransactionsWithOffsets(t *testing.T) {
 				batch := 0
 				fetches.EachRecord(func(r *kgo.Record) {
 					batch++
-					s.Produce(ctx, &kgo.Record{Key: fmt.Appendf(nil, "%d-%d", r.Partition, r.Offset)}, func(_ *kgo.Record, err error) {
-						if err != nil && !errors.Is(err, kgo.ErrAborting) {
-							t.Errorf("produce: %v", err)
-						}
-					})
+					s.Produce(ctx, &kgo.Record{Key: fmt.Appendf(nil, "%d-%d", r.Partition, r.Offset)},
+						func(_ *kgo.Record, err error) {
+							if err != nil && !errors.Is(err, kgo.ErrAborting) {
+								t.Errorf("produce: %v", err)
+							}
+						})
 				})
 				committed, err := s.End(ctx, kgo.TransactionEndTry(turns%4 != 2))
 				if err != nil {
@@ -140,7 +149,8 @@ func TestTransactionsWithOffsets(t *testing.T) {
 					s = session()
 				}
 			}
-			reader := kgoClient(t, n, kgo.ConsumeTopics(out.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+			reader := kgoClient(t, n, kgo.ConsumeTopics(out.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+				kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 			seen := map[string]int{}
 			for len(seen) < records {
 				fetches := reader.PollFetches(ctx)
@@ -169,8 +179,10 @@ func TestFencedClient(t *testing.T) {
 			tp := c.topic(1)
 			ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
 			defer cancel()
-			first := kgoClient(t, n, append(opts, kgo.TransactionalID("fenced-"+tp.name), kgo.DefaultProduceTopic(tp.name))...)
-			second := kgoClient(t, n, append(opts, kgo.TransactionalID("fenced-"+tp.name), kgo.DefaultProduceTopic(tp.name))...)
+			first := kgoClient(t, n, append(opts, kgo.TransactionalID("fenced-"+tp.name),
+				kgo.DefaultProduceTopic(tp.name))...)
+			second := kgoClient(t, n, append(opts, kgo.TransactionalID("fenced-"+tp.name),
+				kgo.DefaultProduceTopic(tp.name))...)
 			begin := func(cl *kgo.Client, value string) error {
 				if err := cl.BeginTransaction(); err != nil {
 					return err
@@ -190,7 +202,8 @@ func TestFencedClient(t *testing.T) {
 			if err := second.EndTransaction(ctx, kgo.TryCommit); err != nil {
 				t.Fatal(err)
 			}
-			reader := kgoClient(t, n, kgo.ConsumeTopics(tp.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+			reader := kgoClient(t, n, kgo.ConsumeTopics(tp.name), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+				kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 			fetches := reader.PollFetches(ctx)
 			if err := fetches.Err(); err != nil {
 				t.Fatal(err)

@@ -48,7 +48,9 @@ func txnBatch(id int64, epoch int16, sequence int32, n int) []byte {
 	for i := range records {
 		records[i] = rec{stamp + int64(sequence) + int64(i), []byte("k"), fmt.Appendf(nil, "t%d", int(sequence)+i)}
 	}
-	return batch(record.BuilderOptions{Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}, Transactional: true}, records...)
+	return batch(record.BuilderOptions{
+		Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}, Transactional: true,
+	}, records...)
 }
 
 // inTransaction produces a batch with a transactional ID.
@@ -64,12 +66,15 @@ func (c *client) inTransaction(version int16, tp topic, records []byte) kmsg.Pro
 func (c *client) store(tp topic, records []byte, want int64) {
 	c.t.Helper()
 	if p := c.inTransaction(11, tp, records); p.ErrorCode != 0 || p.BaseOffset != want {
-		c.t.Fatalf("produce in a transaction: error %d (%s), base offset %d, want %d", p.ErrorCode, deref(p.ErrorMessage), p.BaseOffset, want)
+		c.t.Fatalf("produce in a transaction: error %d (%s), base offset %d, want %d", p.ErrorCode,
+			deref(p.ErrorMessage), p.BaseOffset, want)
 	}
 }
 
 // mark builds a transaction marker for partitions of one topic.
-func mark(id int64, epoch int16, commit bool, coordinator int32, tp topic, partitions ...int32) kmsg.WriteTxnMarkersRequestMarker {
+func mark(
+	id int64, epoch int16, commit bool, coordinator int32, tp topic, partitions ...int32,
+) kmsg.WriteTxnMarkersRequestMarker {
 	m := kmsg.NewWriteTxnMarkersRequestMarker()
 	m.ProducerID, m.ProducerEpoch, m.Committed, m.CoordinatorEpoch = id, epoch, commit, coordinator
 	topic := kmsg.NewWriteTxnMarkersRequestMarkerTopic()

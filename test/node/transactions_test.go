@@ -27,7 +27,8 @@ func TestS038_last_stable_offset(t *testing.T) {
 		}
 		p := c.committed(tp, 10)
 		if p.LastStableOffset != lso || p.HighWatermark != hw || baseOffsets(t, p) != batches {
-			t.Errorf("%s: last stable offset %d, high watermark %d, batches %s; want %d, %d, %s", when, p.LastStableOffset, p.HighWatermark, baseOffsets(t, p), lso, hw, batches)
+			t.Errorf("%s: last stable offset %d, high watermark %d, batches %s; want %d, %d, %s", when,
+				p.LastStableOffset, p.HighWatermark, baseOffsets(t, p), lso, hw, batches)
 		}
 		if all := c.fetch(11, at(tp, 10)); all.LastStableOffset != lso || aborted(all) != "null" {
 			t.Errorf("%s: read_uncommitted is told of %d and %s", when, all.LastStableOffset, aborted(all))
@@ -176,7 +177,8 @@ func TestE031_E039_read_committed_waits(t *testing.T) {
 		isolation int8
 		timestamp int64
 		want      found
-	}{{0, -1, found{25, -1, epoch}}, {1, -1, found{20, -1, epoch}}, {0, stamp + 2, found{22, stamp + 2, epoch}}, {1, stamp + 2, found{-1, -1, -1}},
+	}{{0, -1, found{25, -1, epoch}}, {1, -1, found{20, -1, epoch}}, {0, stamp + 2, found{22, stamp + 2, epoch}},
+		{1, stamp + 2, found{-1, -1, -1}},
 		{0, -3, found{24, stamp + 4, epoch}}, {1, -3, found{-1, -1, -1}}, {1, -2, found{0, -1, epoch}}} {
 		if got := list(row.isolation, row.timestamp); got != row.want {
 			t.Errorf("isolation %d, time %d: %+v, want %+v", row.isolation, row.timestamp, got, row.want)
@@ -187,7 +189,8 @@ func TestE031_E039_read_committed_waits(t *testing.T) {
 	correlation := c.send(12, req)
 	other.mustProduce(tp, 0, plain(1, stamp)) // the high watermark rises, the last stable offset does not
 	if p := other.committed(tp, 20); p.LastStableOffset != 20 || p.HighWatermark != 26 || len(p.RecordBatches) != 0 {
-		t.Errorf("open: last stable offset %d, high watermark %d, %d bytes", p.LastStableOffset, p.HighWatermark, len(p.RecordBatches))
+		t.Errorf("open: last stable offset %d, high watermark %d, %d bytes", p.LastStableOffset, p.HighWatermark,
+			len(p.RecordBatches))
 	}
 	_ = c.conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
 	if _, err := c.conn.Read(make([]byte, 1)); err == nil {
@@ -251,13 +254,15 @@ func TestB129_all_producers_are_described(t *testing.T) {
 	describe := func() string {
 		var text string
 		for _, p := range c.producers(tp, 0)[0].ActiveProducers {
-			text += fmt.Sprintf("(%d e%d seq %d time %d coordinator %d from %d)", p.ProducerID, p.ProducerEpoch, p.LastSequence, p.LastTimestamp-stamp, p.CoordinatorEpoch, p.CurrentTxnStartOffset)
+			text += fmt.Sprintf("(%d e%d seq %d time %d coordinator %d from %d)", p.ProducerID, p.ProducerEpoch,
+				p.LastSequence, p.LastTimestamp-stamp, p.CoordinatorEpoch, p.CurrentTxnStartOffset)
 		}
 		return text
 	}
 	first := describe()
 	ended := c.producers(tp, 0)[0].ActiveProducers[1].LastTimestamp // set by the broker's clock
-	want := fmt.Sprintf("(100 e3 seq 4 time 4 coordinator -1 from -1)(101 e1 seq 1 time %d coordinator 9 from -1)(102 e0 seq 1 time 1 coordinator -1 from 8)", ended-stamp)
+	want := fmt.Sprintf("(100 e3 seq 4 time 4 coordinator -1 from -1)(101 e1 seq 1 time %d coordinator 9 from -1)(102 e0 seq 1 time 1 coordinator -1 from 8)",
+		ended-stamp)
 	if first != want {
 		t.Errorf("%s\nwant %s", first, want)
 	}
@@ -265,7 +270,8 @@ func TestB129_all_producers_are_described(t *testing.T) {
 		t.Errorf("a partition that is not there: %+v", got)
 	}
 	for name, code := range map[string]int16{"no-such-topic": 3, "no such topic": 17, "": 17} {
-		if got := c.producers(topic{name: name}, 0, 1); len(got) != 2 || got[0].ErrorCode != code || got[1].ErrorCode != code {
+		if got := c.producers(topic{name: name}, 0, 1); len(got) != 2 || got[0].ErrorCode != code ||
+			got[1].ErrorCode != code {
 			t.Errorf("topic %q: %+v", name, got)
 		}
 	}
@@ -329,9 +335,12 @@ func TestWriteTxnMarkers_many(t *testing.T) {
 		topic.Topic, topic.Partitions = name, []int32{0}
 		first.Topics = append(first.Topics, topic)
 	}
-	impossible := []kmsg.WriteTxnMarkersRequestMarker{mark(-1, 0, true, 0, a, 0), mark(math.MaxInt64, -1, true, 0, a, 0)}
+	impossible := []kmsg.WriteTxnMarkersRequestMarker{
+		mark(-1, 0, true, 0, a, 0), mark(math.MaxInt64, -1, true, 0, a, 0),
+	}
 	for version := int16(1); version <= 2; version++ {
-		resp := c.markers(version, first, mark(two, 0, false, 0, a, 1), mark(one, 0, true, 0, a, 9), impossible[0], impossible[1])
+		resp := c.markers(version, first, mark(two, 0, false, 0, a, 1), mark(one, 0, true, 0, a, 9), impossible[0],
+			impossible[1])
 		got := ""
 		for _, m := range resp.Markers {
 			got += fmt.Sprintf("%d:", m.ProducerID)
@@ -362,14 +371,18 @@ func TestWriteTxnMarkers_many(t *testing.T) {
 func TestS018_marker_on_a_compressed_topic(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	for _, settings := range [][]string{{noTimeRoll, "compression.type=gzip"}, {noTimeRoll, "compression.type=zstd", "message.timestamp.type=LogAppendTime"}} {
+	for _, settings := range [][]string{
+		{noTimeRoll, "compression.type=gzip"},
+		{noTimeRoll, "compression.type=zstd", "message.timestamp.type=LogAppendTime"},
+	} {
 		tp, id := c.topic(1, settings...), c.producerID()
 		c.store(tp, txnBatch(id, 5, 0, 2), 0)
 		if code := c.endTxn(mark(id, 5, true, 3, tp, 0)); code != 0 {
 			t.Fatal(code)
 		}
 		found := batches(t, c.stored(tp, 0))
-		if found[0].Codec() == record.None || !found[0].IsTransactional() || found[0].ProducerID() != id || found[0].BaseSequence() != 0 {
+		if found[0].Codec() == record.None || !found[0].IsTransactional() || found[0].ProducerID() != id ||
+			found[0].BaseSequence() != 0 {
 			t.Errorf("%v: data: codec %v, attributes %#x", settings, found[0].Codec(), found[0].Attributes())
 		}
 		m := found[1]
@@ -377,7 +390,9 @@ func TestS018_marker_on_a_compressed_topic(t *testing.T) {
 		if off := time.Since(time.UnixMilli(at)); off < -time.Minute || off > time.Minute {
 			t.Errorf("%v: the marker's time is %d", settings, at)
 		}
-		want := record.NewEndTxnBatch(record.EndTxnMarker{Commit: true, ProducerID: id, ProducerEpoch: 5, CoordinatorEpoch: 3}, m.BaseTimestamp())
+		want := record.NewEndTxnBatch(record.EndTxnMarker{
+			Commit: true, ProducerID: id, ProducerEpoch: 5, CoordinatorEpoch: 3,
+		}, m.BaseTimestamp())
 		want.SetBaseOffset(2)
 		want.SetPartitionLeaderEpoch(m.PartitionLeaderEpoch())
 		if len(settings) > 2 {
@@ -421,10 +436,13 @@ func rejectsUnverified(t *testing.T, c *client, want int16) {
 		} else {
 			from.name = ""
 		}
-		if p := c.inTransaction(version, from, txnBatch(id, 0, 0, 1)); p.ErrorCode != want || p.BaseOffset != -1 || version >= 5 && p.LogStartOffset != -1 {
-			t.Errorf("v%d: error %d, base offset %d, log start %d", version, p.ErrorCode, p.BaseOffset, p.LogStartOffset)
+		if p := c.inTransaction(version, from, txnBatch(id, 0, 0, 1)); p.ErrorCode != want || p.BaseOffset != -1 ||
+			version >= 5 && p.LogStartOffset != -1 {
+			t.Errorf("v%d: error %d, base offset %d, log start %d", version, p.ErrorCode, p.BaseOffset,
+				p.LogStartOffset)
 		}
-		p := do[*kmsg.ProduceResponse](c, version, produceRequest(version, -1, from, 0, txnBatch(id, 0, 0, 1))).Topics[0].Partitions[0]
+		p := do[*kmsg.ProduceResponse](c, version,
+			produceRequest(version, -1, from, 0, txnBatch(id, 0, 0, 1))).Topics[0].Partitions[0]
 		if p.ErrorCode != 53 {
 			t.Errorf("v%d without a transactional id: error %d", version, p.ErrorCode)
 		}

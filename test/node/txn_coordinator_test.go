@@ -45,10 +45,13 @@ func (p *producer) init(version int16, timeout int32) int16 {
 	return resp.ErrorCode
 }
 
-func (c *client) initTxn(version int16, id string, timeout int32, producerID int64, epoch int16) *kmsg.InitProducerIDResponse {
+func (c *client) initTxn(
+	version int16, id string, timeout int32, producerID int64, epoch int16,
+) *kmsg.InitProducerIDResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrInitProducerIDRequest()
-	req.TransactionalID, req.TransactionTimeoutMillis, req.ProducerID, req.ProducerEpoch = &id, timeout, producerID, epoch
+	req.TransactionalID, req.TransactionTimeoutMillis, req.ProducerID, req.ProducerEpoch =
+		&id, timeout, producerID, epoch
 	return do[*kmsg.InitProducerIDResponse](c, version, req)
 }
 
@@ -175,8 +178,12 @@ func TestT001_T002_init(t *testing.T) {
 		timeout int32
 		epoch   int16
 		want    int16
-	}{"empty": {"", 1000, -1, 42}, "timeout 0": {p.txn, 0, -1, 50}, "timeout 900001": {p.txn, 900001, -1, 50}, "epoch without id": {p.txn, 1000, 0, 42}} {
-		if resp := c.initTxn(5, row.id, row.timeout, -1, row.epoch); resp.ErrorCode != row.want || resp.ProducerID != -1 || resp.ProducerEpoch != -1 {
+	}{
+		"empty": {"", 1000, -1, 42}, "timeout 0": {p.txn, 0, -1, 50}, "timeout 900001": {p.txn, 900001, -1, 50},
+		"epoch without id": {p.txn, 1000, 0, 42},
+	} {
+		if resp := c.initTxn(5, row.id, row.timeout, -1, row.epoch); resp.ErrorCode != row.want ||
+			resp.ProducerID != -1 || resp.ProducerEpoch != -1 {
 			t.Errorf("%s: %+v, want error %d", name, resp, row.want)
 		}
 	}
@@ -350,7 +357,9 @@ func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
 			}
 			add := kmsg.NewPtrAddOffsetsToTxnRequest()
 			add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = p.txn, p.id, p.epoch, group
-			if code := until(t, func() int16 { return do[*kmsg.AddOffsetsToTxnResponse](c, 3, add).ErrorCode }); code != 0 {
+			if code := until(t, func() int16 {
+				return do[*kmsg.AddOffsetsToTxnResponse](c, 3, add).ErrorCode
+			}); code != 0 {
 				t.Fatalf("add offsets: error %d", code)
 			}
 		}
@@ -361,7 +370,9 @@ func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
 		for i, committed := range []bool{true, false} {
 			prepare()
 			want := int64(100 + i)
-			if code := until(t, func() int16 { return p.offsets(version, alone(group), tp, commit{offset: want, epoch: 3})[0] }); code != 0 {
+			if code := until(t, func() int16 {
+				return p.offsets(version, alone(group), tp, commit{offset: want, epoch: 3})[0]
+			}); code != 0 {
 				t.Fatalf("v%d: error %d", version, code)
 			}
 			if got := c.fetchStable(group, tp); got.code != 88 || got.offset != -1 {
@@ -453,7 +464,8 @@ func TestT036_members_in_a_transaction(t *testing.T) {
 		}
 	}
 	long := fmt.Sprintf("%5000d", 1)
-	if codes := p.offsets(6, alone(group), c.topic(2), commit{offset: 1, epoch: -1}, commit{partition: 1, offset: 1, epoch: -1, metadata: &long}); codes[0] != 0 || codes[1] != 12 {
+	if codes := p.offsets(6, alone(group), c.topic(2), commit{offset: 1, epoch: -1},
+		commit{partition: 1, offset: 1, epoch: -1, metadata: &long}); codes[0] != 0 || codes[1] != 12 {
 		t.Errorf("metadata of 5000 bytes in one of two: %v", codes)
 	}
 	p.mustEnd(5, true)
@@ -482,7 +494,8 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 	}
 	p.add(3, tp, 1, 0)
 	d := c.describeTxn(p.txn)
-	if d.ErrorCode != 0 || d.State != "Ongoing" || d.TimeoutMillis != 60000 || d.StartTimestamp <= 0 || d.ProducerID != p.id || d.ProducerEpoch != p.epoch ||
+	if d.ErrorCode != 0 || d.State != "Ongoing" || d.TimeoutMillis != 60000 || d.StartTimestamp <= 0 ||
+		d.ProducerID != p.id || d.ProducerEpoch != p.epoch ||
 		len(d.Topics) != 1 || d.Topics[0].Topic != tp.name || fmt.Sprint(d.Topics[0].Partitions) != "[0 1]" {
 		t.Errorf("%+v", d)
 	}
@@ -500,23 +513,35 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 		fill func(*kmsg.ListTransactionsRequest)
 		want int
 	}{
-		"by id":                     {func(*kmsg.ListTransactionsRequest) {}, 1},
-		"by state":                  {func(r *kmsg.ListTransactionsRequest) { r.StateFilters = []string{"Ongoing", "Odd"} }, 1},
-		"by another state":          {func(r *kmsg.ListTransactionsRequest) { r.StateFilters = []string{"Empty"} }, 0},
-		"by producer":               {func(r *kmsg.ListTransactionsRequest) { r.ProducerIDFilters = []int64{p.id} }, 1},
-		"by another producer":       {func(r *kmsg.ListTransactionsRequest) { r.ProducerIDFilters = []int64{p.id + 1_000_000} }, 0},
-		"by a duration":             {func(r *kmsg.ListTransactionsRequest) { r.DurationFilterMillis = 3_600_000 }, 0},
-		"by a part of the id":       {func(r *kmsg.ListTransactionsRequest) { part := p.txn[:8]; r.TransactionalIDPattern = &part }, 0},
+		"by id": {func(*kmsg.ListTransactionsRequest) {}, 1},
+		"by state": {func(r *kmsg.ListTransactionsRequest) {
+			r.StateFilters = []string{"Ongoing", "Odd"}
+		}, 1},
+		"by another state": {func(r *kmsg.ListTransactionsRequest) { r.StateFilters = []string{"Empty"} }, 0},
+		"by producer":      {func(r *kmsg.ListTransactionsRequest) { r.ProducerIDFilters = []int64{p.id} }, 1},
+		"by another producer": {func(r *kmsg.ListTransactionsRequest) {
+			r.ProducerIDFilters = []int64{p.id + 1_000_000}
+		}, 0},
+		"by a duration": {func(r *kmsg.ListTransactionsRequest) { r.DurationFilterMillis = 3_600_000 }, 0},
+		"by a part of the id": {func(r *kmsg.ListTransactionsRequest) {
+			part := p.txn[:8]
+			r.TransactionalIDPattern = &part
+		}, 0},
 		"by a state that is none's": {func(r *kmsg.ListTransactionsRequest) { r.StateFilters = []string{"Odd"} }, 0},
 	} {
 		if resp := list(row.fill); resp.ErrorCode != 0 || len(resp.TransactionStates) != row.want {
 			t.Errorf("%s: %+v", name, resp)
 		}
 	}
-	if resp := list(func(r *kmsg.ListTransactionsRequest) { r.StateFilters = []string{"Odd", "Empty"} }); len(resp.UnknownStateFilters) != 1 || resp.UnknownStateFilters[0] != "Odd" {
+	if resp := list(func(r *kmsg.ListTransactionsRequest) {
+		r.StateFilters = []string{"Odd", "Empty"}
+	}); len(resp.UnknownStateFilters) != 1 || resp.UnknownStateFilters[0] != "Odd" {
 		t.Errorf("%+v", resp)
 	}
-	if resp := list(func(r *kmsg.ListTransactionsRequest) { bad := "("; r.TransactionalIDPattern = &bad }); resp.ErrorCode != 128 {
+	if resp := list(func(r *kmsg.ListTransactionsRequest) {
+		bad := "("
+		r.TransactionalIDPattern = &bad
+	}); resp.ErrorCode != 128 {
 		t.Errorf("bad pattern: error %d", resp.ErrorCode)
 	}
 }
@@ -634,7 +659,8 @@ func TestT042_level_is_raised_under_an_open_transaction(t *testing.T) {
 	t.Parallel()
 	c := start(t).dial(t)
 	level := func(upgradeType int8, to int16) {
-		if resp := c.updateFeatures(1, false, upgradeType, map[string]int16{"transaction.version": to}); resp.ErrorCode != 0 {
+		if resp := c.updateFeatures(1, false, upgradeType,
+			map[string]int16{"transaction.version": to}); resp.ErrorCode != 0 {
 			t.Fatalf("to level %d: %+v", to, resp)
 		}
 		c.topic(1) // once this topic is visible, so is the feature level

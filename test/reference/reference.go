@@ -109,7 +109,8 @@ func Compile(ctx context.Context, classPath, dir string, sources ...string) (str
 	if len(sources) == 0 {
 		return classPath, nil
 	}
-	if out, err := exec.CommandContext(ctx, "javac", append([]string{"-nowarn", "-cp", classPath, "-d", dir}, sources...)...).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(ctx, "javac",
+		append([]string{"-nowarn", "-cp", classPath, "-d", dir}, sources...)...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("javac: %w\n%s", err, out)
 	}
 	return classPath + ":" + dir, nil

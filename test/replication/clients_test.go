@@ -42,7 +42,9 @@ func firstOfProducer(t *testing.T, id int64, timeout time.Duration) *kmsg.Produc
 		t.Fatal(err)
 	}
 	return &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: int32(timeout.Milliseconds()),
-		Topics: []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: build.Bytes()}}}}}
+		Topics: []kmsg.ProduceRequestTopic{
+			{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: build.Bytes()}}},
+		}}
 }
 
 // E-043: a follower rejects Produce with NOT_LEADER_OR_FOLLOWER and, from version 10, the leader's ID and address.
@@ -74,7 +76,8 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	replicated := int64(len(c.equal("t", 5, 1, 2, 3)))
 	c.brokers[3].pause()
-	if p := inVersion[*kmsg.ProduceResponse](c, 1, 9, firstOfProducer(t, 77, 100*time.Millisecond)).Topics[0].Partitions[0]; p.ErrorCode != 7 {
+	if p := inVersion[*kmsg.ProduceResponse](c, 1, 9,
+		firstOfProducer(t, 77, 100*time.Millisecond)).Topics[0].Partitions[0]; p.ErrorCode != 7 {
 		t.Fatalf("without broker 3: %+v", p)
 	}
 	c.until("broker 2 has the record", func() (bool, string) {
@@ -83,7 +86,12 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	c.brokers[1].Kill()
 	list := func(version int16, timestamp int64) string {
 		req := kmsg.NewPtrListOffsetsRequest()
-		req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: timestamp}}}}
+		req.Topics = []kmsg.ListOffsetsRequestTopic{
+			{
+				Topic:      "t",
+				Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: timestamp}},
+			},
+		}
 		p := inVersion[*kmsg.ListOffsetsResponse](c, 2, version, req).Topics[0].Partitions[0]
 		return fmt.Sprint(p.ErrorCode, p.Offset)
 	}
@@ -92,7 +100,8 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 		t.Errorf("latest: %s, in version 4: %s, by time: %s", v5, v4, byTime)
 	}
 	c.brokers[3].resume()
-	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9, firstOfProducer(t, 77, waitTimeout)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
+	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9,
+		firstOfProducer(t, 77, waitTimeout)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
 		t.Errorf("the retry: %+v", p)
 	}
 	if got := list(5, -1); got != "0 6" {
@@ -113,7 +122,8 @@ func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.brokers[2].begin()
-	client, err := kgo.NewClient(kgo.SeedBrokers(c.brokers[2].addr), kgo.MetadataMinAge(20*time.Millisecond), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"))
+	client, err := kgo.NewClient(kgo.SeedBrokers(c.brokers[2].addr), kgo.MetadataMinAge(20*time.Millisecond),
+		kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,11 +169,14 @@ func TestProduceIsPipelinedOverReplication(t *testing.T) {
 			resp, err := conn.RequestVersion(t.Context(), req, 9)
 			if err != nil {
 				t.Error(err)
-			} else if p := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != i+1 || !resumed.Load() {
+			} else if p := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0]; p.ErrorCode != 0 ||
+				p.BaseOffset != i+1 || !resumed.Load() {
 				t.Errorf("request %d: %+v; the follower runs: %v", i, p, resumed.Load())
 			}
 		})
-		c.until("the leader has appended it", func() (bool, string) { return c.brokers[1].logSize("t") > before, fmt.Sprint("request ", i) })
+		c.until("the leader has appended it", func() (bool, string) {
+			return c.brokers[1].logSize("t") > before, fmt.Sprint("request ", i)
+		})
 	}
 	resumed.Store(true)
 	c.brokers[2].resume()
@@ -179,7 +192,8 @@ func (n *node) logSize(topic string) int64 {
 	return info.Size()
 }
 
-// E-028: with the rack-aware selector the leader sends a consumer in the follower's rack there, and the follower serves it.
+// E-028: with the rack-aware selector the leader sends a consumer in the follower's rack there, and the follower serves
+// it.
 func TestE028_a_consumer_is_sent_to_its_rack(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector")
@@ -197,9 +211,12 @@ func TestE028_a_consumer_is_sent_to_its_rack(t *testing.T) {
 	}{{1, "west", 2, 0}, {2, "west", -1, 5}, {1, "east", -1, 5}} {
 		req, from := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
 		from.PartitionMaxBytes = 1 << 20
-		req.Rack, req.Topics = want.rack, []kmsg.FetchRequestTopic{{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{from}}}
+		req.Rack, req.Topics = want.rack, []kmsg.FetchRequestTopic{
+			{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{from}},
+		}
 		got := inVersion[*kmsg.FetchResponse](c, want.broker, 11, req).Topics[0].Partitions[0]
-		if got.ErrorCode != 0 || got.PreferredReadReplica != want.preferred || len(values(t, got.RecordBatches)) != want.records {
+		if got.ErrorCode != 0 || got.PreferredReadReplica != want.preferred ||
+			len(values(t, got.RecordBatches)) != want.records {
 			t.Errorf("%+v: %+v", want, got)
 		}
 	}

@@ -68,7 +68,8 @@ func newCluster(t testing.TB, n int32, set ...string) *cluster {
 	dir := t.TempDir()
 	common := []string{"cluster.id=replication", "controller.quorum.voters=100@" + free[0],
 		"controller.listener.names=CONTROLLER", "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1",
-		"broker.heartbeat.interval.ms=200", "replica.fetch.wait.max.ms=100", "replica.fetch.backoff.ms=100", "log.retention.ms=-1"}
+		"broker.heartbeat.interval.ms=200", "replica.fetch.wait.max.ms=100", "replica.fetch.backoff.ms=100",
+		"log.retention.ms=-1"}
 	c := &cluster{t: t, brokers: map[int32]*node{}}
 	make := func(id int32, addr, http string, more ...string) *node {
 		data := filepath.Join(dir, fmt.Sprint(id))
@@ -92,7 +93,8 @@ func newCluster(t testing.TB, n int32, set ...string) *cluster {
 	for _, b := range c.brokers {
 		b.wait()
 	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond), kgo.RetryTimeout(5*time.Second),
+	client, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond),
+		kgo.RetryTimeout(5*time.Second),
 		kgo.RequestTimeoutOverhead(3*time.Second), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		t.Fatal(err)
@@ -254,7 +256,10 @@ func (c *cluster) describe(broker int32, topic string) (state, error) {
 		return state{}, errors.New("no such partition")
 	}
 	p := resp.Topics[0].Partitions[0]
-	return state{err: p.ErrorCode, leader: p.LeaderID, epoch: p.LeaderEpoch, isr: p.ISR, elr: p.EligibleLeaderReplicas, last: p.LastKnownELR, replicas: p.Replicas}, nil
+	return state{
+		err: p.ErrorCode, leader: p.LeaderID, epoch: p.LeaderEpoch, isr: p.ISR, elr: p.EligibleLeaderReplicas,
+		last: p.LastKnownELR, replicas: p.Replicas,
+	}, nil
 }
 
 // state waits until all running brokers report the same state and it satisfies wanted.
@@ -292,12 +297,13 @@ func sameMembers(a, b []int32) bool {
 	return slices.Equal(a, b)
 }
 
-// produce sends one batch of count records, whose values are prefix and a number, to a broker; it returns the base offset
-// or the error code.
+// produce sends one batch of count records, whose values are prefix and a number, to a broker; it returns the base
+// offset or the error code.
 func (c *cluster) produce(broker int32, topic string, acks int16, prefix string, first, count int) (int64, error) {
 	build := record.NewBuilder(record.BuilderOptions{})
 	for i := range count {
-		if err := build.Append(time.Now().UnixMilli(), nil, fmt.Appendf(nil, "%s%d", prefix, first+i), nil); err != nil {
+		if err := build.Append(time.Now().UnixMilli(), nil, fmt.Appendf(nil, "%s%d", prefix, first+i),
+			nil); err != nil {
 			return -1, err
 		}
 	}

@@ -27,11 +27,13 @@ func TestE015_the_only_replica_stops_and_returns(t *testing.T) {
 	c.brokers[2].stop()
 	c.state("alone", func(s state) bool { return s.leader == -1 })
 	if p := ask(); p.ErrorCode != 5 || p.Leader != -1 || p.LeaderEpoch != was.epoch+1 {
-		t.Errorf("without its broker: error %d, leader %d, leader epoch %d after %d", p.ErrorCode, p.Leader, p.LeaderEpoch, was.epoch)
+		t.Errorf("without its broker: error %d, leader %d, leader epoch %d after %d", p.ErrorCode, p.Leader,
+			p.LeaderEpoch, was.epoch)
 	}
 	c.brokers[2].start()
 	c.led("alone", 2, 2)
 	if p := ask(); p.ErrorCode != 0 || p.Leader != 2 || p.LeaderEpoch != was.epoch+2 {
-		t.Errorf("with its broker: error %d, leader %d, leader epoch %d after %d", p.ErrorCode, p.Leader, p.LeaderEpoch, was.epoch)
+		t.Errorf("with its broker: error %d, leader %d, leader epoch %d after %d", p.ErrorCode, p.Leader, p.LeaderEpoch,
+			was.epoch)
 	}
 }

@@ -23,8 +23,9 @@ func coordinated(t *testing.T, set ...string) *cluster {
 }
 
 func joinOf(group, member string) kmsg.Request {
-	return &kmsg.JoinGroupRequest{Version: 3, Group: group, MemberID: member, SessionTimeoutMillis: 300_000, RebalanceTimeoutMillis: 300_000,
-		ProtocolType: "test", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}}}
+	return &kmsg.JoinGroupRequest{Version: 3, Group: group, MemberID: member, SessionTimeoutMillis: 300_000,
+		RebalanceTimeoutMillis: 300_000,
+		ProtocolType:           "test", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}}}
 }
 
 func syncOf(group, member string, generation int32) kmsg.Request {
@@ -34,7 +35,9 @@ func syncOf(group, member string, generation int32) kmsg.Request {
 
 func commitOf(group string, offset int64) kmsg.Request {
 	return &kmsg.OffsetCommitRequest{Version: 8, Group: group, Generation: -1,
-		Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}}}}
+		Topics: []kmsg.OffsetCommitRequestTopic{
+			{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}},
+		}}
 }
 
 func offsetsOf(group string, stable bool) kmsg.Request {
@@ -107,7 +110,10 @@ func (c *cluster) expect(broker int32, req kmsg.Request, want string) {
 
 func (c *cluster) expectEventually(broker int32, req kmsg.Request, want string) {
 	c.t.Helper()
-	c.until(kmsg.NameForKey(req.Key())+" is answered "+want, func() (bool, string) { got := <-c.sendAsync(broker, req); return got == want, got })
+	c.until(kmsg.NameForKey(req.Key())+" is answered "+want, func() (bool, string) {
+		got := <-c.sendAsync(broker, req)
+		return got == want, got
+	})
 }
 
 // join joins a group at broker 1.
@@ -126,7 +132,9 @@ func (c *cluster) commitWithout3() <-chan string {
 	c.brokers[3].pause()
 	before := c.brokers[1].logSize(offsetsTopic)
 	response := c.sendAsync(1, commitOf("kept", 6))
-	c.until("broker 2 has the commit", func() (bool, string) { return c.brokers[2].logSize(offsetsTopic) > before, "its log has not grown" })
+	c.until("broker 2 has the commit", func() (bool, string) {
+		return c.brokers[2].logSize(offsetsTopic) > before, "its log has not grown"
+	})
 	return response
 }
 
@@ -158,7 +166,8 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 	if err := c.reassign(offsetsTopic, 2, 1, 3); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := kadm.NewClient(c.client).ElectLeaders(t.Context(), kadm.ElectPreferredReplica, kadm.TopicsSet{offsetsTopic: {0: {}}}); err != nil {
+	if _, err := kadm.NewClient(c.client).ElectLeaders(t.Context(), kadm.ElectPreferredReplica,
+		kadm.TopicsSet{offsetsTopic: {0: {}}}); err != nil {
 		t.Fatal(err)
 	}
 	if joined, synced := <-joins["joining"], <-parked; joined != "16" || synced != "16 []" {
@@ -188,7 +197,9 @@ func TestG056_a_loading_coordinator(t *testing.T) {
 	c.expect(2, &kmsg.OffsetDeleteRequest{Group: "kept"}, "14")
 	c.expect(2, &kmsg.DeleteGroupsRequest{Groups: []string{"kept"}}, "14")
 	c.expect(2, &kmsg.ListGroupsRequest{}, "14 with 0")
-	c.expect(2, &kmsg.ConsumerGroupHeartbeatRequest{Group: "kept", MemberID: "m", MemberEpoch: 1, RebalanceTimeoutMillis: -1}, "14")
+	c.expect(2, &kmsg.ConsumerGroupHeartbeatRequest{
+		Group: "kept", MemberID: "m", MemberEpoch: 1, RebalanceTimeoutMillis: -1,
+	}, "14")
 	c.expect(2, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{"kept"}}, "14")
 	beat := &kmsg.HeartbeatRequest{Group: "kept", MemberID: "m"}
 	c.expect(2, beat, "0")

@@ -147,7 +147,8 @@ func TestE054_unclean_election(t *testing.T) {
 	if lines := c.brokers[1].Lines("truncating", `"from":120`, `"to":90`); len(lines) != 1 {
 		t.Errorf("the truncation is told %d times:\n%s", len(lines), c.brokers[1].Log())
 	}
-	if n := c.brokers[1].metric(`stele_truncated_offsets_total{part="committed"}`) + c.brokers[1].metric(`stele_truncated_offsets_total{part="uncommitted"}`); !strings.Contains(n, "30") {
+	if n := c.brokers[1].metric(`stele_truncated_offsets_total{part="committed"}`) +
+		c.brokers[1].metric(`stele_truncated_offsets_total{part="uncommitted"}`); !strings.Contains(n, "30") {
 		t.Errorf("offsets that were cut: %s", n)
 	}
 }
@@ -164,9 +165,12 @@ func TestE055_no_unclean_election(t *testing.T) {
 	}
 	// From version 11 on any replica serves consumers (KIP-392), also one that has no leader.
 	fetch := kmsg.NewPtrFetchRequest()
-	fetch.Topics = []kmsg.FetchRequestTopic{{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
+	fetch.Topics = []kmsg.FetchRequestTopic{
+		{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}},
+	}
 	for version, want := range map[int16]int16{10: kerr.NotLeaderForPartition.Code, 11: 0} {
-		if got := inVersion[*kmsg.FetchResponse](c, 2, version, fetch).Topics[0].Partitions[0]; got.ErrorCode != want || got.HighWatermark > 90 {
+		if got := inVersion[*kmsg.FetchResponse](c, 2, version, fetch).Topics[0].Partitions[0]; got.ErrorCode != want ||
+			got.HighWatermark > 90 {
 			t.Errorf("fetch v%d: error %d, high watermark %d", version, got.ErrorCode, got.HighWatermark)
 		}
 	}
@@ -215,7 +219,8 @@ func TestE068_eligible_leaders(t *testing.T) {
 				default:
 				}
 				s, err := c.describe(id, "t")
-				if err != nil || s.leader != leader || !sameMembers(s.isr, isr) || !sameMembers(s.elr, elr) || !sameMembers(s.last, last) {
+				if err != nil || s.leader != leader || !sameMembers(s.isr, isr) || !sameMembers(s.elr, elr) ||
+					!sameMembers(s.last, last) {
 					return false, fmt.Sprintf("broker %d: %+v, %v", id, s, err)
 				}
 			}
@@ -402,7 +407,8 @@ func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 			if err == nil && offset >= 0 && epoch != epochOf(offset) {
 				t.Fatalf("fetched offset %d with epoch %d", offset, epoch)
 			}
-			return err == nil && offset >= acknowledged, fmt.Sprintf("offset %d, acknowledged %d, %v", offset, acknowledged, err)
+			return err == nil && offset >= acknowledged, fmt.Sprintf("offset %d, acknowledged %d, %v", offset,
+				acknowledged, err)
 		})
 		c.brokers[at].start()
 		c.state("__consumer_offsets", func(s state) bool { return len(s.isr) == 3 })

@@ -45,7 +45,8 @@ func (c *cluster) load(groups ...string) *load {
 }
 
 func (l *load) startWriter(prefix string) {
-	client, err := kgo.NewClient(kgo.SeedBrokers(l.seeds...), kgo.MetadataMinAge(20*time.Millisecond), kgo.ProducerLinger(5*time.Millisecond),
+	client, err := kgo.NewClient(kgo.SeedBrokers(l.seeds...), kgo.MetadataMinAge(20*time.Millisecond),
+		kgo.ProducerLinger(5*time.Millisecond),
 		kgo.ProduceRequestTimeout(time.Second), kgo.RequestTimeoutOverhead(time.Second), kgo.UnknownTopicRetries(-1),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }))
 	if err != nil {
@@ -78,14 +79,16 @@ func (l *load) startWriter(prefix string) {
 func (l *load) startReader(group string) {
 	seen, next, rebalanced := map[int64]string{}, int64(0), false
 	l.seen = append(l.seen, seen)
-	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.ResetEarliest, CheckOnFetch: true, Logger: slog.New(slog.DiscardHandler),
+	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.ResetEarliest, CheckOnFetch: true,
+		Logger: slog.New(slog.DiscardHandler),
 		OnReset: func(e consumer.ResetEvent) {
 			if e.Cause != consumer.CauseNoCommit {
 				l.t.Errorf("reader %q: %v", group, e)
 			}
 		}}
 	if group != "" {
-		o.GroupID, o.Topics, o.AutoCommitInterval, o.SessionTimeout = group, []string{"t"}, 100*time.Millisecond, 10*time.Second
+		o.GroupID, o.Topics, o.AutoCommitInterval, o.SessionTimeout =
+			group, []string{"t"}, 100*time.Millisecond, 10*time.Second
 		o.OnAssigned = func(context.Context, []consumer.TopicPartition) { rebalanced = true }
 	}
 	reader, err := consumer.New(o)
@@ -136,7 +139,10 @@ func (l *load) count(of map[int64]string) int {
 func (l *load) written() {
 	l.t.Helper()
 	want := l.count(l.acked) + 10
-	l.until("more records are acknowledged", func() (bool, string) { n := l.count(l.acked); return n >= want, fmt.Sprint(n, " of ", want) })
+	l.until("more records are acknowledged", func() (bool, string) {
+		n := l.count(l.acked)
+		return n >= want, fmt.Sprint(n, " of ", want)
+	})
 }
 
 // consumed waits until each reader has as many records as are acknowledged now.
@@ -144,7 +150,10 @@ func (l *load) consumed() {
 	l.t.Helper()
 	want := l.count(l.acked)
 	for i, seen := range l.seen {
-		l.until(fmt.Sprintf("reader %d has caught up", i), func() (bool, string) { n := l.count(seen); return n >= want, fmt.Sprint(n, " of ", want) })
+		l.until(fmt.Sprintf("reader %d has caught up", i), func() (bool, string) {
+			n := l.count(seen)
+			return n >= want, fmt.Sprint(n, " of ", want)
+		})
 	}
 }
 

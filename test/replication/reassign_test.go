@@ -12,7 +12,8 @@ import (
 
 // reassign reassigns partition 0, or cancels its reassignment if replicas is empty.
 func (c *cluster) reassign(topic string, replicas ...int32) error {
-	answers, err := kadm.NewClient(c.client).AlterPartitionAssignments(c.t.Context(), kadm.AlterPartitionAssignmentsReq{topic: {0: replicas}})
+	answers, err := kadm.NewClient(c.client).AlterPartitionAssignments(c.t.Context(),
+		kadm.AlterPartitionAssignmentsReq{topic: {0: replicas}})
 	return errors.Join(err, answers[topic][0].Err)
 }
 
@@ -28,7 +29,8 @@ func TestM052_reassignments_with_real_followers(t *testing.T) {
 		t.Helper()
 		s := c.state("t", func(s state) bool { return slices.Equal(s.replicas, replicas) && sameMembers(s.isr, isr) })
 		listed, err := kadm.NewClient(c.client).ListPartitionReassignments(t.Context(), kadm.TopicsSet{"t": {0: {}}})
-		if got := fmt.Sprint(listed["t"][0].AddingReplicas, listed["t"][0].RemovingReplicas); err != nil || got != listing {
+		if got := fmt.Sprint(listed["t"][0].AddingReplicas, listed["t"][0].RemovingReplicas); err != nil ||
+			got != listing {
 			t.Fatalf("adding and removing %s, want %s: %v", got, listing, err)
 		}
 		c.equal("t", 500, isr...)
@@ -59,7 +61,8 @@ func TestM052_reassignments_with_real_followers(t *testing.T) {
 	reordered := comesTo([]int32{5, 4, 3}, []int32{3, 4, 5}, "[] []")
 	move(4, 3)
 	shrunk := comesTo([]int32{4, 3}, []int32{3, 4}, "[] []")
-	if moved.leader != 3 || moved.epoch != before.epoch+1 || reordered.epoch != moved.epoch || shrunk.leader != 3 || shrunk.epoch != moved.epoch+1 {
+	if moved.leader != 3 || moved.epoch != before.epoch+1 || reordered.epoch != moved.epoch || shrunk.leader != 3 ||
+		shrunk.epoch != moved.epoch+1 {
 		t.Errorf("before %+v, moved %+v, reordered %+v, shrunk %+v", before, moved, reordered, shrunk)
 	}
 }

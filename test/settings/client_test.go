@@ -81,7 +81,9 @@ func (c *cluster) create(name string, replicas ...[]int32) error {
 			kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: r})
 	}
 	defer advance(0.5)
-	return c.do(&kmsg.CreateTopicsRequest{Version: 7, TimeoutMillis: 5000, Topics: []kmsg.CreateTopicsRequestTopic{topic}})
+	return c.do(&kmsg.CreateTopicsRequest{
+		Version: 7, TimeoutMillis: 5000, Topics: []kmsg.CreateTopicsRequestTopic{topic},
+	})
 }
 
 func alterRequest(kind kmsg.ConfigResourceType, resource string, settings ...string) kmsg.Request {

@@ -194,7 +194,10 @@ var controllerProbes = []probe{
 	{"metadata.log.max.snapshot.interval.ms=0", "", 1, func(c *cluster) bool {
 		return c.countDuring(`rename .*\.checkpoint$`, 3, func() { c.skew.Add(int64(2 * time.Hour)) }) == 0
 	}},
-	{"metadata.max.retention.bytes=0", "metadata.log.max.snapshot.interval.ms=500", 1, repeats(`checkpoint\.deleted`, 1)},
+	{
+		"metadata.max.retention.bytes=0", "metadata.log.max.snapshot.interval.ms=500", 1,
+		repeats(`checkpoint\.deleted`, 1),
+	},
 	{"metadata.max.retention.ms=0", "metadata.log.max.snapshot.interval.ms=500", 1, repeats(`checkpoint\.deleted`, 1)},
 	{"metadata.log.segment.ms=1000", "", 1, repeats("create "+metadataLog+`/\d+\.log`, 1)},
 	{"metadata.log.segment.bytes=8388608", "", 1, func(c *cluster) bool {
@@ -257,7 +260,8 @@ func opensFetchSession(c *cluster) bool {
 func (c *cluster) reassign(topic string, replicas ...int32) {
 	partitions := []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: replicas}}
 	c.must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
-		TimeoutMillis: 5000, Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: topic, Partitions: partitions}},
+		TimeoutMillis: 5000,
+		Topics:        []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: topic, Partitions: partitions}},
 	}))
 	advance(3)
 }

@@ -109,7 +109,9 @@ var coordinatorProbes = withCoordinators([]probe{
 		stallReplication(c, transactionsTopic)
 		return elapsed(func() { _, _ = c.initTransactions(60_000) }) < 2
 	}},
-	{"add.partitions.to.txn.retry.backoff.max.ms=5000", "", 1, func(c *cluster) bool { return nextTransaction(c) > 0.9 }},
+	{"add.partitions.to.txn.retry.backoff.max.ms=5000", "", 1, func(c *cluster) bool {
+		return nextTransaction(c) > 0.9
+	}},
 	{"add.partitions.to.txn.retry.backoff.ms=3000", "add.partitions.to.txn.retry.backoff.max.ms=5000", 1,
 		func(c *cluster) bool { return nextTransaction(c) > 1.8 }},
 })
@@ -141,7 +143,9 @@ func hasLayout(topic string, partitions, replicas int) func(*cluster) bool {
 
 func hasConfig(topic, name, value string) func(*cluster) bool {
 	return func(c *cluster) bool {
-		return c.nodes[1].Image().Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})[name] == value
+		return c.nodes[1].Image().Config(metadata.ConfigResource{
+			Type: metadata.ResourceTopic, Name: topic,
+		})[name] == value
 	}
 }
 

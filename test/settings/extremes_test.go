@@ -270,7 +270,8 @@ func (c *cluster) sendAtLimits(addr string, key, version int16) {
 			if topic.NumPartitions != 0 || topic.ReplicationFactor != 0 {
 				topic.ReplicaAssignment = nil
 			}
-			topic.NumPartitions, topic.ReplicationFactor = cmp.Or(topic.NumPartitions, -1), cmp.Or(topic.ReplicationFactor, -1)
+			topic.NumPartitions, topic.ReplicationFactor =
+				cmp.Or(topic.NumPartitions, -1), cmp.Or(topic.ReplicationFactor, -1)
 		case *kmsg.CreatePartitionsRequest:
 			if req.Topics[0].Count != 0 {
 				req.Topics[0].Assignment = nil

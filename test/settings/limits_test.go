@@ -25,7 +25,8 @@ func TestFullBrokerKeepsItsReserveAndHandsOverLeadership(t *testing.T) {
 			advance(8)
 			return c.partitions("t")[0]
 		}
-		if p := setFree(1_000_000, 1); p.Leader != 2 || len(p.ISR) != 2 || !strings.Contains(c.get("/readyz"), "reserve") {
+		if p := setFree(1_000_000, 1); p.Leader != 2 || len(p.ISR) != 2 ||
+			!strings.Contains(c.get("/readyz"), "reserve") {
 			t.Fatalf("node 1 is full: %+v, /readyz %q", p, c.get("/readyz"))
 		}
 		_, err := c.send(address(2), c.produceRequest(sized(100_000)), time.Second)
@@ -38,7 +39,8 @@ func TestFullBrokerKeepsItsReserveAndHandsOverLeadership(t *testing.T) {
 		if p := setFree(1_000_000); p.Leader < 0 || p.LeaderEpoch != before.LeaderEpoch || len(p.ISR) != 2 {
 			t.Errorf("all nodes are full: %+v, earlier %+v; want a stable leader and ISR", p, before)
 		}
-		if p := setFree(90_000_000, 1, 2, 3); p.Leader != 1 || len(p.ISR) != 3 || !c.has(0) || c.get("/readyz") != "ready\n" {
+		if p := setFree(90_000_000, 1, 2, 3); p.Leader != 1 || len(p.ISR) != 3 || !c.has(0) ||
+			c.get("/readyz") != "ready\n" {
 			t.Errorf("space was freed: %+v, /readyz %q", p, c.get("/readyz"))
 		}
 	})
@@ -52,7 +54,8 @@ func TestHugeCompressedRecordIsReadInBoundedMemory(t *testing.T) {
 		c.alterTopic("segment.ms=1000")
 		huge, timestamp := make([]byte, 48<<20), time.Now().Add(-time.Minute).UnixMilli()
 		b := record.NewBuilder(record.BuilderOptions{Codec: record.Zstd})
-		c.must(errors.Join(b.Append(timestamp, huge[:5000], huge[:1], nil), b.Append(timestamp, huge[:5000], huge[:2], nil),
+		c.must(errors.Join(b.Append(timestamp, huge[:5000], huge[:1], nil),
+			b.Append(timestamp, huge[:5000], huge[:2], nil),
 			b.Append(timestamp, huge, huge, nil)))
 		req := c.produceRequest(message{})
 		req.Topics[0].Partitions[0].Records = b.Bytes()

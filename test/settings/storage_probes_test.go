@@ -81,7 +81,10 @@ var storageProbes = []probe{
 	{"log.cleaner.backoff.ms=500", compacted + "log.cleaner.backoff.ms=3600000", 1, compacts},
 	{"log.cleaner.io.max.bytes.per.second=1", compacted, 1, not(compacts)},
 	{"log.cleaner.dedupe.buffer.size=1024", compacted, 1, needsSeveralPasses},
-	{"log.cleaner.io.buffer.load.factor=0.1", compacted + "log.cleaner.dedupe.buffer.size=10000", 1, needsSeveralPasses},
+	{
+		"log.cleaner.io.buffer.load.factor=0.1", compacted + "log.cleaner.dedupe.buffer.size=10000", 1,
+		needsSeveralPasses,
+	},
 	{"log.dir.reserve.bytes=2000000", "", 1, func(c *cluster) bool {
 		c.nodes[1].fs.SetUsage("/data", 10_000_000, 1_500_000)
 		advance(2)

@@ -41,7 +41,9 @@ type term struct {
 }
 
 func newChecker(w *world) *checker {
-	return &checker{w: w, committed: newModel(), owners: map[string]map[int32]string{}, given: map[string]int32{}, acked: -1}
+	return &checker{
+		w: w, committed: newModel(), owners: map[string]map[int32]string{}, given: map[string]int32{}, acked: -1,
+	}
 }
 
 func (k *checker) fail(format string, args ...any) {
@@ -52,7 +54,10 @@ func (k *checker) fail(format string, args ...any) {
 
 // elected starts a term with the generations in the log.
 func (k *checker) elected() {
-	k.term = term{since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{}, synced: map[string]int32{}}
+	k.term = term{
+		since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{},
+		synced: map[string]int32{},
+	}
 	for _, e := range k.w.log {
 		k.written(e)
 	}
@@ -213,7 +218,8 @@ func (k *checker) commit(r *request, reply *group.CommitReply) {
 	for _, p := range req.Topics[0].Partitions {
 		got := written.offsets[offsetKey{req.Group, p.Partition}]
 		if got.offset != p.Offset || got.epoch != p.LeaderEpoch {
-			k.fail("the commit of offset %d epoch %d is in the log as %d and %d", p.Offset, p.LeaderEpoch, got.offset, got.epoch)
+			k.fail("the commit of offset %d epoch %d is in the log as %d and %d", p.Offset, p.LeaderEpoch, got.offset,
+				got.epoch)
 		}
 	}
 	if req.Generation >= 0 {
@@ -241,7 +247,8 @@ func (k *checker) compare(m model, stable bool, id string, reply *group.FetchRep
 				want = position{offset: -1, epoch: -1}
 			}
 			if p.Offset != want.offset || p.LeaderEpoch != want.epoch {
-				k.fail("%v: fetch says offset %d epoch %d, the log %d and %d", key, p.Offset, p.LeaderEpoch, want.offset, want.epoch)
+				k.fail("%v: fetch says offset %d epoch %d, the log %d and %d", key, p.Offset, p.LeaderEpoch,
+					want.offset, want.epoch)
 			}
 		}
 	}
@@ -267,7 +274,9 @@ func (k *checker) check() {
 	}
 	k.turn++
 	id := []string{"simple", "c0", "c1"}[k.turn%3]
-	reply := k.w.lead.shard.FetchCommitted(group.FetchRequest{Group: id, Topics: []group.FetchTopic{{Topic: topic, Partitions: []int32{0, 1, 2, 3}}}})
+	reply := k.w.lead.shard.FetchCommitted(group.FetchRequest{
+		Group: id, Topics: []group.FetchTopic{{Topic: topic, Partitions: []int32{0, 1, 2, 3}}},
+	})
 	k.compare(k.committed, false, id, reply)
 }
 

@@ -115,7 +115,9 @@ func (c *consumer) leave() {
 		c.crash()
 		return
 	}
-	c.w.send(c, &kmsg.LeaveGroupRequest{Version: 5, Group: c.group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: c.memberID}}}, func(group.Response) {})
+	c.w.send(c, &kmsg.LeaveGroupRequest{
+		Version: 5, Group: c.group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: c.memberID}},
+	}, func(group.Response) {})
 	c.crash()
 }
 
@@ -125,8 +127,9 @@ func (c *consumer) join() {
 	attempt := c.attempt
 	req := &kmsg.JoinGroupRequest{
 		Version: c.version, Group: c.group, MemberID: c.memberID, InstanceID: c.instanceID, ProtocolType: "consumer",
-		SessionTimeoutMillis: int32(c.session.Milliseconds()), RebalanceTimeoutMillis: int32(c.rebalance.Milliseconds()),
-		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte(c.name)}},
+		SessionTimeoutMillis:   int32(c.session.Milliseconds()),
+		RebalanceTimeoutMillis: int32(c.rebalance.Milliseconds()),
+		Protocols:              []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte(c.name)}},
 	}
 	c.call(req, c.rebalance+5*time.Second, func(response group.Response) {
 		if c.attempt != attempt {
@@ -165,7 +168,8 @@ func (c *consumer) sync(joined *group.JoinReply) {
 			for p := i; p < partitions; p += len(members) {
 				mine = append(mine, byte(p))
 			}
-			req.GroupAssignment = append(req.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: m.MemberID, MemberAssignment: mine})
+			req.GroupAssignment = append(req.GroupAssignment,
+				kmsg.SyncGroupRequestGroupAssignment{MemberID: m.MemberID, MemberAssignment: mine})
 		}
 	}
 	// Simulate the time that the assignor takes.
@@ -196,7 +200,9 @@ func (c *consumer) heartbeat() {
 		return
 	}
 	attempt := c.attempt
-	req := &kmsg.HeartbeatRequest{Version: 4, Group: c.group, Generation: c.gen, MemberID: c.memberID, InstanceID: c.instanceID}
+	req := &kmsg.HeartbeatRequest{
+		Version: 4, Group: c.group, Generation: c.gen, MemberID: c.memberID, InstanceID: c.instanceID,
+	}
 	c.call(req, 3*time.Second, func(response group.Response) { c.checkup(attempt, response) })
 }
 
@@ -205,7 +211,10 @@ func (c *consumer) commit() {
 		return
 	}
 	attempt := c.attempt
-	req := &kmsg.OffsetCommitRequest{Version: 9, Group: c.group, Generation: c.gen, MemberID: c.memberID, InstanceID: c.instanceID, RetentionTimeMillis: -1}
+	req := &kmsg.OffsetCommitRequest{
+		Version: 9, Group: c.group, Generation: c.gen, MemberID: c.memberID, InstanceID: c.instanceID,
+		RetentionTimeMillis: -1,
+	}
 	req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: topic}}
 	for _, p := range c.owned {
 		c.offset++
@@ -221,7 +230,8 @@ func (c *consumer) checkup(attempt int, response group.Response) {
 	if response == nil || attempt != c.attempt {
 		return
 	}
-	if err := errorOf(response); err != nil && !errors.Is(err, group.ErrCoordinatorNotAvailable) && !errors.Is(err, group.ErrNotCoordinator) {
+	if err := errorOf(response); err != nil && !errors.Is(err, group.ErrCoordinatorNotAvailable) &&
+		!errors.Is(err, group.ErrNotCoordinator) {
 		c.failed(err)
 	}
 }
@@ -262,22 +272,36 @@ func (w *world) administrate() {
 	target := []string{"simple", "c0", "c1"}[w.rng.IntN(3)]
 	switch w.rng.IntN(6) {
 	case 0:
-		commit(&kmsg.OffsetCommitRequest{Version: 9, Group: "simple", Generation: -1, RetentionTimeMillis: -1, Topics: []kmsg.OffsetCommitRequestTopic{{
-			Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: offset, LeaderEpoch: 7}},
-		}}})
+		commit(&kmsg.OffsetCommitRequest{Version: 9, Group: "simple", Generation: -1, RetentionTimeMillis: -1,
+			Topics: []kmsg.OffsetCommitRequestTopic{{
+				Topic: topic,
+				Partitions: []kmsg.OffsetCommitRequestTopicPartition{
+					{Partition: partition, Offset: offset, LeaderEpoch: 7},
+				},
+			}}})
 	case 1:
-		commit(&kmsg.TxnOffsetCommitRequest{Version: 5, Group: target, Generation: -1, ProducerID: producerID, Topics: []kmsg.TxnOffsetCommitRequestTopic{{
-			Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Partition: partition, Offset: offset, LeaderEpoch: 8}},
-		}}})
+		commit(&kmsg.TxnOffsetCommitRequest{Version: 5, Group: target, Generation: -1, ProducerID: producerID,
+			Topics: []kmsg.TxnOffsetCommitRequestTopic{{
+				Topic: topic,
+				Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{
+					{Partition: partition, Offset: offset, LeaderEpoch: 8},
+				},
+			}}})
 	case 2:
 		if w.lead != nil {
 			w.deliver(&request{body: endTxn{producerID, w.chance(70)}, from: func(*request, group.Response) {}})
 		}
 	case 3:
-		commit(&kmsg.OffsetCommitRequest{Version: 8, Group: target, Generation: int32(w.rng.IntN(4)), MemberID: "stranger", Topics: []kmsg.OffsetCommitRequestTopic{{
-			Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: offset}},
-		}}})
+		commit(&kmsg.OffsetCommitRequest{Version: 8, Group: target, Generation: int32(w.rng.IntN(4)),
+			MemberID: "stranger", Topics: []kmsg.OffsetCommitRequestTopic{{
+				Topic:      topic,
+				Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: offset}},
+			}}})
 	default:
-		commit(fetchStable{group.FetchRequest{Group: target, Topics: []group.FetchTopic{{Topic: topic, Partitions: []int32{0, 1, 2, 3}}}}})
+		commit(fetchStable{
+			group.FetchRequest{
+				Group: target, Topics: []group.FetchTopic{{Topic: topic, Partitions: []int32{0, 1, 2, 3}}},
+			},
+		})
 	}
 }

@@ -153,7 +153,8 @@ func (w *world) deliver(r *request) {
 	now := w.now
 	switch body := r.body.(type) {
 	case *kmsg.JoinGroupRequest:
-		c.apply(c.shard.JoinGroup(now, to, group.RequestContext{ClientID: r.member.name, ClientHost: "/10.0.0.1"}, body), r)
+		c.apply(c.shard.JoinGroup(now, to, group.RequestContext{ClientID: r.member.name, ClientHost: "/10.0.0.1"},
+			body), r)
 	case *kmsg.SyncGroupRequest:
 		c.apply(c.shard.SyncGroup(now, to, body), r)
 	case *kmsg.HeartbeatRequest:

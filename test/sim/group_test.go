@@ -25,7 +25,8 @@ func runGroups(seed uint64) (*world, error) {
 	for i := range consumers {
 		c := &consumer{
 			w: w, name: fmt.Sprintf("m%d", i), group: groups[i%2],
-			version: []int16{3, 5, 9}[w.rng.IntN(3)], session: w.between(6*time.Second, 10*time.Second).Truncate(time.Millisecond),
+			version:   []int16{3, 5, 9}[w.rng.IntN(3)],
+			session:   w.between(6*time.Second, 10*time.Second).Truncate(time.Millisecond),
 			rebalance: w.between(10*time.Second, maxRebalance), commitsOnly: w.chance(50),
 		}
 		if w.chance(40) {
@@ -152,7 +153,8 @@ func TestGroupSim(t *testing.T) {
 		k := w.check
 		syncs, commits, stable, unstable = syncs+k.syncs, commits+k.commits, stable+k.stableFetches, unstable+k.unstable
 	}
-	t.Logf("%d runs: %d assignments, %d commits, %d stable fetches (%d partitions unstable)", runs, syncs, commits, stable, unstable)
+	t.Logf("%d runs: %d assignments, %d commits, %d stable fetches (%d partitions unstable)", runs, syncs, commits,
+		stable, unstable)
 	if syncs == 0 || commits == 0 || stable == 0 || unstable == 0 {
 		t.Error("the runs did not do what they are there to check")
 	}
@@ -162,7 +164,8 @@ func TestGroupSimIsDeterministic(t *testing.T) {
 	// One seed gives one history.
 	a, errA := runGroups(7)
 	b, errB := runGroups(7)
-	if fmt.Sprint(errA) != fmt.Sprint(errB) || a.report() != b.report() || len(a.log) != len(b.log) || a.rng.Uint64() != b.rng.Uint64() {
+	if fmt.Sprint(errA) != fmt.Sprint(errB) || a.report() != b.report() || len(a.log) != len(b.log) ||
+		a.rng.Uint64() != b.rng.Uint64() {
 		t.Fatalf("two runs of one seed differ: %v, %v\n%s\n\n%s", errA, errB, a.report(), b.report())
 	}
 	for i := range a.log {

@@ -23,7 +23,10 @@ type assignments struct {
 }
 
 func newAssignments(w *pipeline) *assignments {
-	return &assignments{w: w, members: map[string]*group.ConsumerMemberValue{}, targets: map[string][]int32{}, currents: map[string]*group.ConsumerCurrentValue{}}
+	return &assignments{
+		w: w, members: map[string]*group.ConsumerMemberValue{}, targets: map[string][]int32{},
+		currents: map[string]*group.ConsumerCurrentValue{},
+	}
 }
 
 func (a *assignments) apply(e entry) {
@@ -108,7 +111,8 @@ func (a *assignments) target(v *group.ConsumerTargetValue) {
 			sizes = append(sizes, len(a.targets[id]))
 		}
 	}
-	if sizes != nil && (len(all) < partitions || int(all[len(all)-1]) != len(all)-1 || slices.Max(sizes) > slices.Min(sizes)+1) {
+	if sizes != nil && (len(all) < partitions || int(all[len(all)-1]) != len(all)-1 ||
+		slices.Max(sizes) > slices.Min(sizes)+1) {
 		a.w.fail("the target has a gap, or is uneven: %v", a.targets)
 	}
 }
@@ -141,7 +145,8 @@ func (a *assignments) gains(id string, p int32) {
 	}
 	for _, k := range a.w.owners(p) {
 		// A classic member that has missed a generation is fenced, as is one that was removed.
-		if other := a.currents[k.memberID]; other != nil && k.memberID != id && (!k.classic || k.generation == other.Epoch) {
+		if other := a.currents[k.memberID]; other != nil && k.memberID != id &&
+			(!k.classic || k.generation == other.Epoch) {
 			a.w.fail("%s gains partition %d while member %s works on it", id, p, k.memberID)
 		}
 	}

@@ -59,7 +59,9 @@ func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
 }
 
 // verify models the partition leader's check with the coordinator before a transaction's first write.
-func (w *pipeline) verify(p *partition, by txnProducer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
+func (w *pipeline) verify(
+	p *partition, by txnProducer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard),
+) {
 	leader := p.log
 	if leader == nil {
 		reply(errRetry)
@@ -90,7 +92,9 @@ func (w *pipeline) verify(p *partition, by txnProducer, take func() (log.TxnGuar
 
 // produce is Produce at the leader.
 func (w *pipeline) produce(p *partition, by txnProducer, b record.Batch, reply func(error)) {
-	w.verify(p, by, func() (log.TxnGuard, error) { return p.log.GuardTxn(b, by.v2()) }, reply, func(guard log.TxnGuard) {
+	w.verify(p, by, func() (log.TxnGuard, error) {
+		return p.log.GuardTxn(b, by.v2())
+	}, reply, func(guard log.TxnGuard) {
 		p.write(b, log.AppendOptions{Guard: guard}, reply)
 	})
 }
@@ -98,7 +102,9 @@ func (w *pipeline) produce(p *partition, by txnProducer, b record.Batch, reply f
 // commitOffsets is TxnOffsetCommit at the group's coordinator.
 func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitRequest, reply func(error)) {
 	h := w.groups
-	w.verify(h.partition, by, func() (log.TxnGuard, error) { return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2()) }, reply, func(guard log.TxnGuard) {
+	w.verify(h.partition, by, func() (log.TxnGuard, error) {
+		return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2())
+	}, reply, func(guard log.TxnGuard) {
 		h.flush()
 		h.submit(func(r shard.Response) { reply(errorOf(r)) }, func(s *group.Shard, to shard.ReplyTo) group.Effects {
 			fx := s.TxnOffsetCommit(w.now, to, req)
@@ -124,8 +130,12 @@ func (w *pipeline) sendMarkers() {
 
 func (w *pipeline) sendMarker(m txn.Marker, p *partition) {
 	h, reigns, v2 := w.txns, w.txns.term(), m.Version >= txn.Version2
-	marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: h.epoch}
-	rpc(w, route{requestTimeout, v2 && w.onlyV2[m.ID]}, errRetry, func(reply func(error)) { w.writeMarker(p, marker, v2, reply) }, func(err error) {
+	marker := record.EndTxnMarker{
+		Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: h.epoch,
+	}
+	rpc(w, route{requestTimeout, v2 && w.onlyV2[m.ID]}, errRetry, func(reply func(error)) {
+		w.writeMarker(p, marker, v2, reply)
+	}, func(err error) {
 		switch {
 		case !reigns():
 		case err == nil:
@@ -149,12 +159,13 @@ func (w *pipeline) writeMarker(p *partition, m record.EndTxnMarker, v2 bool, rep
 	if offsets {
 		w.groups.flush()
 	}
-	appended := p.write(record.NewEndTxnBatch(m, w.now.UnixMilli()), log.AppendOptions{Origin: log.OriginCoordinator, TxnV2: v2}, func(err error) {
-		if err != nil && !errors.Is(err, errRetry) {
-			w.count("markers: late one refused")
-		}
-		reply(err)
-	})
+	appended := p.write(record.NewEndTxnBatch(m, w.now.UnixMilli()),
+		log.AppendOptions{Origin: log.OriginCoordinator, TxnV2: v2}, func(err error) {
+			if err != nil && !errors.Is(err, errRetry) {
+				w.count("markers: late one refused")
+			}
+			reply(err)
+		})
 	if appended && offsets {
 		w.groups.shard.ReplayEndTxn(p.end()-1, m.ProducerID, m.Commit)
 	}

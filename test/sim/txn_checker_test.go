@@ -20,7 +20,8 @@ func epochAt(offset int64) int32 { return int32(offset / 7) }
 
 // outputOf returns the record that a transaction makes of an item.
 func outputOf(serial int, it item) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32([]byte{byte(it.partition)}, uint32(serial)), uint64(it.offset))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32([]byte{byte(it.partition)}, uint32(serial)),
+		uint64(it.offset))
 }
 
 func readOutput(value []byte) (serial int, it item) {
@@ -62,9 +63,11 @@ func (r *reader) read() {
 		end := slices.IndexFunc(replicated, func(e entry) bool { return e.marker && e.producerID == b.ProducerID() })
 		switch {
 		case end < 0:
-			r.w.fail("P6: offset %d of %v is read, and its transaction has no marker below the high watermark %d", b.BaseOffset(), r.name, r.hw)
+			r.w.fail("P6: offset %d of %v is read, and its transaction has no marker below the high watermark %d",
+				b.BaseOffset(), r.name, r.hw)
 		case replicated[end].commit == dropped:
-			r.w.fail("P6: offset %d of %v is listed as aborted: %t; its marker says the opposite", b.BaseOffset(), r.name, dropped)
+			r.w.fail("P6: offset %d of %v is listed as aborted: %t; its marker says the opposite", b.BaseOffset(),
+				r.name, dropped)
 		case dropped:
 			r.w.totals["readers: aborted batches dropped"]++
 		default:
@@ -97,8 +100,8 @@ func (w *pipeline) checkFetched(p group.FetchedPartition, acknowledged int64) {
 	}
 }
 
-// checkGroupLog follows __consumer_offsets to its high watermark: offsets never go back, and the coordinator shows those
-// that the log has (P9); assignments are legal.
+// checkGroupLog follows __consumer_offsets to its high watermark: offsets never go back, and the coordinator shows
+// those that the log has (P9); assignments are legal.
 func (w *pipeline) checkGroupLog() {
 	h, m := w.groups, &w.offsets
 	if m.end == h.hw {
@@ -119,7 +122,8 @@ func (w *pipeline) checkGroupLog() {
 		}
 	}
 	for p, got := range shown {
-		if want := m.offsets[offsetKey{pipelineGroup, int32(p)}]; got.offset != want.offset || got.epoch != want.epoch || got.offset < w.shown[p].offset {
+		if want := m.offsets[offsetKey{pipelineGroup, int32(p)}]; got.offset != want.offset ||
+			got.epoch != want.epoch || got.offset < w.shown[p].offset {
 			w.fail("P9: partition %d is at %+v after %+v; the log says %+v", p, got, w.shown[p], want)
 		}
 	}
@@ -134,7 +138,9 @@ func (w *pipeline) checkFinal() {
 			w.fail("a transaction hangs: the reader of %v stands at %d of %d", r.name, r.position, r.end())
 		}
 	}
-	for _, id := range w.txns.shard.List(w.now, txn.Filter{Duration: -1, States: []txn.State{txn.Ongoing, txn.PrepareCommit, txn.PrepareAbort}}) {
+	for _, id := range w.txns.shard.List(w.now, txn.Filter{
+		Duration: -1, States: []txn.State{txn.Ongoing, txn.PrepareCommit, txn.PrepareAbort},
+	}) {
 		w.fail("%s is still %v", id.ID, id.State)
 	}
 	for _, t := range w.transactions {
@@ -149,7 +155,8 @@ func (w *pipeline) checkFinal() {
 	}
 	for p := range w.inputs {
 		if owners := w.owners(p); len(owners) != 1 || w.shown[p].offset != w.inputEnd() {
-			w.fail("partition %d has %d workers, and is committed to %d of %d", p, len(owners), w.shown[p].offset, w.inputEnd())
+			w.fail("partition %d has %d workers, and is committed to %d of %d", p, len(owners), w.shown[p].offset,
+				w.inputEnd())
 		}
 	}
 	if want := int(w.inputs) * int(w.inputEnd()); len(w.visible) != want {

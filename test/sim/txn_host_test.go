@@ -112,7 +112,12 @@ func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	producerID, opts := int64(-1), record.BuilderOptions{}
 	if fx.HasProducer {
 		producerID = fx.ProducerID
-		opts = record.BuilderOptions{Transactional: true, Producer: &record.Producer{ID: fx.ProducerID, Epoch: fx.ProducerEpoch, BaseSequence: record.NoSequence}}
+		opts = record.BuilderOptions{
+			Transactional: true,
+			Producer: &record.Producer{
+				ID: fx.ProducerID, Epoch: fx.ProducerEpoch, BaseSequence: record.NoSequence,
+			},
+		}
 		defer h.flush()
 	}
 	for _, rec := range fx.Records {

@@ -69,7 +69,9 @@ func (k *worker) rebalance() bool {
 }
 
 func (k *worker) leave() {
-	beat := &kmsg.ConsumerGroupHeartbeatRequest{Version: 1, Group: pipelineGroup, MemberID: k.memberID, InstanceID: k.instanceID, MemberEpoch: -1}
+	beat := &kmsg.ConsumerGroupHeartbeatRequest{
+		Version: 1, Group: pipelineGroup, MemberID: k.memberID, InstanceID: k.instanceID, MemberEpoch: -1,
+	}
 	if k.instanceID != nil {
 		beat.MemberEpoch = -2
 	}
@@ -77,7 +79,9 @@ func (k *worker) leave() {
 		k.sendBeat(beat, func(*group.ConsumerHeartbeatReply) {})
 	} else if k.instanceID == nil {
 		req := &kmsg.LeaveGroupRequest{Version: 2, Group: pipelineGroup, MemberID: k.memberID}
-		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.LeaveGroup(k.w.now, to, req) }, func(*group.LeaveReply) {})
+		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+			return s.LeaveGroup(k.w.now, to, req)
+		}, func(*group.LeaveReply) {})
 	}
 	k.exit("left")
 }
@@ -87,13 +91,15 @@ func (k *worker) handleError(err error) {
 	k.w.note("%s/%d gets %v", k.memberID, k.generation, err)
 	k.inSync = false
 	switch {
-	case errors.Is(err, errRetry), errors.Is(err, group.ErrRebalanceInProgress), errors.Is(err, group.ErrMemberIDRequired), errors.Is(err, group.ErrUnreleasedInstanceID):
+	case errors.Is(err, errRetry), errors.Is(err, group.ErrRebalanceInProgress),
+		errors.Is(err, group.ErrMemberIDRequired), errors.Is(err, group.ErrUnreleasedInstanceID):
 	case errors.Is(err, group.ErrFencedInstanceID):
 		k.exit("instance fenced")
 	case errors.Is(err, group.ErrUnknownMemberID) && k.classic:
 		k.memberID = ""
 		fallthrough
-	case errors.Is(err, group.ErrUnknownMemberID), errors.Is(err, group.ErrFencedMemberEpoch), errors.Is(err, group.ErrIllegalGeneration),
+	case errors.Is(err, group.ErrUnknownMemberID), errors.Is(err, group.ErrFencedMemberEpoch),
+		errors.Is(err, group.ErrIllegalGeneration),
 		errors.Is(err, group.ErrGroupIDNotFound) && k.generation > 0:
 		k.w.count("group: member lost its partitions")
 		k.lost = true
@@ -122,8 +128,12 @@ func (k *worker) heartbeat() {
 	case k.lost, k.classic && !k.inSync:
 		k.after(heartbeatInterval, k.heartbeat)
 	case k.classic:
-		req := &kmsg.HeartbeatRequest{Version: 4, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID}
-		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.Heartbeat(k.w.now, to, req) }, func(r *group.HeartbeatReply) {
+		req := &kmsg.HeartbeatRequest{
+			Version: 4, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID,
+		}
+		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+			return s.Heartbeat(k.w.now, to, req)
+		}, func(r *group.HeartbeatReply) {
 			if r.Err != nil && !errors.Is(r.Err, errRetry) && k.inSync {
 				k.handleError(r.Err)
 			}
@@ -175,12 +185,16 @@ func (k *worker) join() {
 		k.own(nil)
 	}
 	subscription := kmsg.ConsumerMemberMetadata{
-		Version: 2, Topics: []string{topic}, Generation: k.generation, OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: topic, Partitions: k.owned}},
+		Version: 2, Topics: []string{topic}, Generation: k.generation,
+		OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: topic, Partitions: k.owned}},
 	}
 	req := &kmsg.JoinGroupRequest{
 		Version: 9, Group: pipelineGroup, MemberID: k.memberID, InstanceID: k.instanceID, ProtocolType: "consumer",
-		SessionTimeoutMillis: int32(sessionTimeout.Milliseconds()), RebalanceTimeoutMillis: int32(rebalanceTimeout.Milliseconds()),
-		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "in-turn", Metadata: subscription.AppendTo(nil)}},
+		SessionTimeoutMillis:   int32(sessionTimeout.Milliseconds()),
+		RebalanceTimeoutMillis: int32(rebalanceTimeout.Milliseconds()),
+		Protocols: []kmsg.JoinGroupRequestProtocol{
+			{Name: "in-turn", Metadata: subscription.AppendTo(nil)},
+		},
 	}
 	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
 		return s.JoinGroup(k.w.now, to, group.RequestContext{ClientID: k.txnProducer.name}, req)
@@ -201,13 +215,16 @@ func (k *worker) join() {
 
 func (k *worker) sync(joined *group.JoinReply) {
 	req := &kmsg.SyncGroupRequest{
-		Version: 5, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID, ProtocolType: joined.ProtocolType, Protocol: joined.Protocol,
+		Version: 5, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID,
+		ProtocolType: joined.ProtocolType, Protocol: joined.Protocol,
 	}
 	partitions, withheld := k.w.inputs, false
 	if !joined.SkipAssignment {
 		req.GroupAssignment, withheld = assignCooperatively(joined.Members, partitions)
 	}
-	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.SyncGroup(k.w.now, to, req) }, func(r *group.SyncReply) {
+	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		return s.SyncGroup(k.w.now, to, req)
+	}, func(r *group.SyncReply) {
 		defer k.soon(k.poll)
 		if r.Err != nil {
 			k.handleError(r.Err)
@@ -222,8 +239,11 @@ func (k *worker) sync(joined *group.JoinReply) {
 	})
 }
 
-// assignCooperatively is the leader's assignor. What another member still owns is withheld until the next rebalance (KIP-429).
-func assignCooperatively(members []group.JoinedMember, partitions int32) (all []kmsg.SyncGroupRequestGroupAssignment, withheld bool) {
+// assignCooperatively is the leader's assignor. What another member still owns is withheld until the next rebalance
+// (KIP-429).
+func assignCooperatively(
+	members []group.JoinedMember, partitions int32,
+) (all []kmsg.SyncGroupRequestGroupAssignment, withheld bool) {
 	claims := map[int32][]int{}
 	for i, m := range members {
 		var subscription kmsg.ConsumerMemberMetadata
@@ -244,7 +264,9 @@ func assignCooperatively(members []group.JoinedMember, partitions int32) (all []
 			}
 		}
 		assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{share}}
-		all = append(all, kmsg.SyncGroupRequestGroupAssignment{MemberID: m.MemberID, MemberAssignment: assignment.AppendTo(nil)})
+		all = append(all, kmsg.SyncGroupRequestGroupAssignment{
+			MemberID: m.MemberID, MemberAssignment: assignment.AppendTo(nil),
+		})
 	}
 	return all, withheld
 }

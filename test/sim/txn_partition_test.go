@@ -34,7 +34,10 @@ type partition struct {
 
 func (w *pipeline) newPartition(topic string, id int32) *partition {
 	nothing := func() {}
-	p := &partition{w: w, name: kafka.TopicPartition{Topic: topic, Partition: id}, fs: vfs.NewMem(), elected: nothing, deposed: nothing, advanced: nothing}
+	p := &partition{
+		w: w, name: kafka.TopicPartition{Topic: topic, Partition: id}, fs: vfs.NewMem(), elected: nothing,
+		deposed: nothing, advanced: nothing,
+	}
 	w.partitions = append(w.partitions, p)
 	return p
 }
@@ -51,9 +54,11 @@ func (p *partition) end() int64 { return int64(len(p.entries)) }
 // elect opens the log as a new leader, restoring producer state from disk.
 func (p *partition) elect() {
 	p.log = must(log.Open(log.Options{
-		FS: p.fs, Dir: fmt.Sprintf("/%s-%d", p.name.Topic, p.name.Partition), Topic: p.name.Topic, Partition: p.name.Partition,
-		Config: log.Config{SegmentBytes: 16 << 10, SegmentIndexBytes: 1 << 10}, HighWatermark: p.hw, Clean: p.w.chance(50),
-		Now: func() time.Time { return p.w.now }, Logger: slog.New(slog.DiscardHandler),
+		FS: p.fs, Dir: fmt.Sprintf("/%s-%d", p.name.Topic, p.name.Partition), Topic: p.name.Topic,
+		Partition: p.name.Partition,
+		Config:    log.Config{SegmentBytes: 16 << 10, SegmentIndexBytes: 1 << 10}, HighWatermark: p.hw,
+		Clean: p.w.chance(50),
+		Now:   func() time.Time { return p.w.now }, Logger: slog.New(slog.DiscardHandler),
 	}))
 	p.epoch++
 	must(p.log.BecomeLeader(p.epoch))
@@ -117,7 +122,10 @@ func entriesOf(b record.Batch) (entries []entry) {
 	defer it.Close()
 	for it.Next() {
 		rec := it.Record()
-		e := entry{key: slices.Clone(rec.Key), value: slices.Clone(rec.Value), producerID: b.ProducerID(), marker: b.IsControl()}
+		e := entry{
+			key: slices.Clone(rec.Key), value: slices.Clone(rec.Value), producerID: b.ProducerID(),
+			marker: b.IsControl(),
+		}
 		e.commit = e.marker && must(record.ParseControlKey(rec.Key)) == record.Commit
 		entries = append(entries, e)
 	}
@@ -157,8 +165,11 @@ func (p *partition) replicateSoon() {
 	})
 }
 
-// fetch reads whole batches from offset on, as a Fetch does: with committed up to the last stable offset, else to the end.
-func (p *partition) fetch(offset int64, maxBytes int, committed bool) (batches []record.Batch, aborted []log.AbortedTxn) {
+// fetch reads whole batches from offset on, as a Fetch does: with committed up to the last stable offset, else to the
+// end.
+func (p *partition) fetch(
+	offset int64, maxBytes int, committed bool,
+) (batches []record.Batch, aborted []log.AbortedTxn) {
 	v := p.log.View()
 	defer v.Release()
 	bound := v.EndOffset

@@ -90,7 +90,9 @@ func (w *pipeline) inputEnd() int64 {
 func (w *pipeline) growInput(partitions int32) {
 	records := []metadata.Record{&metadata.TopicRecord{Name: topic, TopicID: inputID}}
 	for p := range partitions {
-		records = append(records, &metadata.PartitionRecord{PartitionID: p, TopicID: inputID, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1})
+		records = append(records, &metadata.PartitionRecord{
+			PartitionID: p, TopicID: inputID, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1,
+		})
 	}
 	delta := metadata.NewDelta(metadata.EmptyImage())
 	for i, rec := range records {
@@ -107,9 +109,13 @@ func (w *pipeline) growInput(partitions int32) {
 }
 
 func (w *pipeline) startCoordinators() {
-	settings := group.ConsumerSettings{SessionTimeout: sessionTimeout, HeartbeatInterval: heartbeatInterval, AssignmentInterval: time.Duration(w.rng.IntN(2)) * time.Second}
+	settings := group.ConsumerSettings{
+		SessionTimeout: sessionTimeout, HeartbeatInterval: heartbeatInterval,
+		AssignmentInterval: time.Duration(w.rng.IntN(2)) * time.Second,
+	}
 	config := group.Config{
-		InitialRebalanceDelay: time.Second, NoDowngrade: w.chance(15), NewUUID: func() string { return fmt.Sprint("u", w.nextID()) },
+		InitialRebalanceDelay: time.Second, NoDowngrade: w.chance(15),
+		NewUUID:          func() string { return fmt.Sprint("u", w.nextID()) },
 		ConsumerSettings: func(*metadata.Image, string) group.ConsumerSettings { return settings },
 	}
 	w.groups = &host[*group.Shard, group.Record]{
@@ -128,7 +134,9 @@ func (w *pipeline) startCoordinators() {
 			return must(rec, err)
 		},
 		make: func() *txn.Shard {
-			s := txn.NewShard(txn.Config{AbortInterval: time.Second, NextProducerID: func() (int64, bool) { return w.nextID(), true }})
+			s := txn.NewShard(txn.Config{
+				AbortInterval: time.Second, NextProducerID: func() (int64, bool) { return w.nextID(), true },
+			})
 			s.SetLevel(w.level)
 			return s
 		},
@@ -218,8 +226,12 @@ func (w *pipeline) planFaults() {
 }
 
 func runPipeline(seed uint64, totals map[string]int) *pipeline {
-	w := &pipeline{loop: newLoop(seed), totals: totals, newest: map[string]*worker{}, onlyV2: map[string]bool{}, visible: map[item]int{}, offsets: newModel()}
-	w.assignments, w.cooperative, w.classic, w.assignor = newAssignments(w), w.chance(50), 70, group.Assignors()[w.rng.IntN(2)]
+	w := &pipeline{
+		loop: newLoop(seed), totals: totals, newest: map[string]*worker{}, onlyV2: map[string]bool{},
+		visible: map[item]int{}, offsets: newModel(),
+	}
+	w.assignments, w.cooperative, w.classic, w.assignor =
+		newAssignments(w), w.chance(50), 70, group.Assignors()[w.rng.IntN(2)]
 	if w.level = txn.Version2; seed%4 == 0 {
 		w.level = txn.Version1
 	}
@@ -236,7 +248,10 @@ func runPipeline(seed uint64, totals map[string]int) *pipeline {
 	for i := range 2 + w.rng.IntN(3) {
 		name := fmt.Sprint("w", i)
 		// Start near the maximum producer epoch, so that it is exhausted during the run.
-		old := &txn.Metadata{ProducerID: w.nextID(), PreviousProducerID: -1, NextProducerID: -1, ProducerEpoch: math.MaxInt16 - 1 - int16(w.rng.IntN(30))}
+		old := &txn.Metadata{
+			ProducerID: w.nextID(), PreviousProducerID: -1, NextProducerID: -1,
+			ProducerEpoch: math.MaxInt16 - 1 - int16(w.rng.IntN(30)),
+		}
 		w.txns.apply(txn.Effects{Records: []*txn.Record{{ID: name, Value: old, Version: 1}}})
 		var instanceID *string
 		if w.chance(40) {
@@ -266,7 +281,8 @@ func TestTransactionSim(t *testing.T) {
 	totals := map[string]int{}
 	for seed := first; seed < first+runs; seed++ {
 		if w := runPipeline(seed, totals); w.err != nil {
-			t.Fatalf("seed %d, at %v: %v\n%s\nagain: SEED=%d go test ./test/sim -run 'TestTransactionSim$' -count=1", seed, w.now.Sub(w.start), w.err, w.report(), seed)
+			t.Fatalf("seed %d, at %v: %v\n%s\nagain: SEED=%d go test ./test/sim -run 'TestTransactionSim$' -count=1",
+				seed, w.now.Sub(w.start), w.err, w.report(), seed)
 		}
 	}
 	report := fmt.Sprint(runs, " runs")
@@ -275,9 +291,12 @@ func TestTransactionSim(t *testing.T) {
 	}
 	t.Log(report)
 	for _, cause := range []string{
-		"transactions: version 0 committed", "transactions: version 2 committed", "transactions: timed out", "transactions: level raised to 2",
-		"transactions: epochs of a producer id used up", "coordinator lost in Ongoing", "coordinator lost in PrepareCommit", "worker: producer fenced",
-		"group: upgraded with members", "group: downgraded with members", "log: duplicate recognised", "offsets: unstable", "readers: aborted batches dropped",
+		"transactions: version 0 committed", "transactions: version 2 committed", "transactions: timed out",
+		"transactions: level raised to 2",
+		"transactions: epochs of a producer id used up", "coordinator lost in Ongoing",
+		"coordinator lost in PrepareCommit", "worker: producer fenced",
+		"group: upgraded with members", "group: downgraded with members", "log: duplicate recognised",
+		"offsets: unstable", "readers: aborted batches dropped",
 	} {
 		if runs >= 20 && totals[cause] == 0 {
 			t.Errorf("no run came to %q", cause)

@@ -27,7 +27,10 @@ type txnProducer struct {
 func (p txnProducer) v2() bool { return p.version == txn.Version2 }
 
 func (p txnProducer) adds(to *partition) txn.AddRequest {
-	return txn.AddRequest{ID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Version: p.version, Partitions: []kafka.TopicPartition{to.name}}
+	return txn.AddRequest{
+		ID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Version: p.version,
+		Partitions: []kafka.TopicPartition{to.name},
+	}
 }
 
 // A worker is one process of a consume-transform-produce application (KIP-447). Its partitions change only between
@@ -73,7 +76,8 @@ func retriable(err error) bool {
 func (k *worker) retry(impatient bool, serve func(reply func(error)), then func(error)) {
 	rpc(k.w, route{requestTimeout, k.txnProducer.v2()}, errRetry, serve, func(err error) {
 		k.run(func() {
-			if retriable(err) && !(impatient && errors.Is(err, errRetry) && k.w.fault(30, "producer gives up waiting")) {
+			if retriable(err) && !(impatient && errors.Is(err, errRetry) &&
+				k.w.fault(30, "producer gives up waiting")) {
 				k.soon(func() { k.retry(impatient, serve, then) })
 			} else {
 				then(err)
@@ -84,9 +88,13 @@ func (k *worker) retry(impatient bool, serve func(reply func(error)), then func(
 
 // initProducer requests an initial producer epoch or an epoch bump (KIP-360).
 func (k *worker) initProducer() {
-	req := txn.InitRequest{ID: k.txnProducer.name, TimeoutMs: 6000, ProducerID: k.txnProducer.id, ProducerEpoch: k.txnProducer.epoch}
+	req := txn.InitRequest{
+		ID: k.txnProducer.name, TimeoutMs: 6000, ProducerID: k.txnProducer.id, ProducerEpoch: k.txnProducer.epoch,
+	}
 	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(shard.Response)) {
-		k.w.txns.submit(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.InitProducerID(k.w.now, to, req) })
+		k.w.txns.submit(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects {
+			return s.InitProducerID(k.w.now, to, req)
+		})
 	}, func(response shard.Response) {
 		k.soon(func() {
 			switch r := response.(*txn.InitReply); {
@@ -111,7 +119,10 @@ func (k *worker) newEpoch(id int64, epoch int16) {
 
 // fenced exits the process on a fencing error. Any other error fails the run.
 func (k *worker) fenced(err error) {
-	for _, fatal := range []error{txn.ErrProducerFenced, txn.ErrInvalidProducerIDMapping, txn.ErrInvalidTxnState, producer.ErrInvalidProducerEpoch} {
+	for _, fatal := range []error{
+		txn.ErrProducerFenced, txn.ErrInvalidProducerIDMapping, txn.ErrInvalidTxnState,
+		producer.ErrInvalidProducerEpoch,
+	} {
 		if errors.Is(err, fatal) {
 			k.exit("producer fenced")
 			return
@@ -151,7 +162,9 @@ func (k *worker) poll() {
 func (k *worker) fetchPositions(partitions []int32) {
 	req := group.FetchRequest{Group: pipelineGroup, Topics: []group.FetchTopic{{Topic: topic, Partitions: partitions}}}
 	acknowledged := k.w.acknowledged
-	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.FetchStable(to, req) }, func(r *group.FetchReply) {
+	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		return s.FetchStable(to, req)
+	}, func(r *group.FetchReply) {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				if p.Err != nil {
@@ -181,7 +194,10 @@ func (k *worker) transact(t *transaction) {
 	}
 	for items := range slices.Chunk(t.items, (len(t.items)+2)/3) {
 		p := w.outputs[w.rng.IntN(len(w.outputs))]
-		b := record.NewBuilder(record.BuilderOptions{Transactional: true, Producer: &record.Producer{ID: t.by.id, Epoch: t.by.epoch, BaseSequence: k.sequences[p]}})
+		b := record.NewBuilder(record.BuilderOptions{
+			Transactional: true,
+			Producer:      &record.Producer{ID: t.by.id, Epoch: t.by.epoch, BaseSequence: k.sequences[p]},
+		})
 		for _, it := range items {
 			if err := b.Append(w.now.UnixMilli(), nil, outputOf(t.serial, it), nil); err != nil {
 				panic(err)
@@ -192,12 +208,14 @@ func (k *worker) transact(t *transaction) {
 		to(p, func(reply func(error)) { w.produce(p, t.by, batch, reply) })
 	}
 	req := &kmsg.TxnOffsetCommitRequest{
-		Version: 5, Group: pipelineGroup, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, MemberID: k.memberID, InstanceID: k.instanceID, Generation: k.generation,
+		Version: 5, Group: pipelineGroup, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, MemberID: k.memberID,
+		InstanceID: k.instanceID, Generation: k.generation,
 		Topics: []kmsg.TxnOffsetCommitRequestTopic{{Topic: topic, TopicID: inputID}},
 	}
 	for _, p := range k.owned {
 		if end, ok := t.ends[p]; ok {
-			req.Topics[0].Partitions = append(req.Topics[0].Partitions, kmsg.TxnOffsetCommitRequestTopicPartition{Partition: p, Offset: end, LeaderEpoch: epochAt(end)})
+			req.Topics[0].Partitions = append(req.Topics[0].Partitions,
+				kmsg.TxnOffsetCommitRequestTopicPartition{Partition: p, Offset: end, LeaderEpoch: epochAt(end)})
 		}
 	}
 	to(w.groups.partition, func(reply func(error)) { w.commitOffsets(t.by, req, reply) })
@@ -217,9 +235,11 @@ func (k *worker) write(t *transaction, writes []write) {
 		switch {
 		case err == nil:
 			k.write(t, writes[1:])
-		case errors.Is(err, group.ErrIllegalGeneration), errors.Is(err, group.ErrUnknownMemberID), errors.Is(err, group.ErrFencedInstanceID):
+		case errors.Is(err, group.ErrIllegalGeneration), errors.Is(err, group.ErrUnknownMemberID),
+			errors.Is(err, group.ErrFencedInstanceID):
 			k.end(t, "aborted, the group refused its offsets")
-		case !retriable(err) && !errors.Is(err, producer.ErrInvalidTxnState) && !errors.Is(err, txn.ErrTransactionAbortable):
+		case !retriable(err) && !errors.Is(err, producer.ErrInvalidTxnState) &&
+			!errors.Is(err, txn.ErrTransactionAbortable):
 			k.fenced(err)
 		default:
 			k.end(t, gaveUp)
@@ -235,7 +255,9 @@ const (
 
 func (k *worker) end(t *transaction, how string) {
 	t.commits = how == committed
-	req := txn.EndRequest{ID: t.by.name, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, Commit: t.commits, Version: t.by.version}
+	req := txn.EndRequest{
+		ID: t.by.name, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, Commit: t.commits, Version: t.by.version,
+	}
 	var next *txn.EndReply
 	k.retry(false, func(reply func(error)) {
 		k.w.txns.submit(func(response shard.Response) {
@@ -259,7 +281,8 @@ func (k *worker) end(t *transaction, how string) {
 		if t.by.v2() {
 			k.newEpoch(next.ProducerID, next.ProducerEpoch)
 		}
-		if gap := how == gaveUp && !t.by.v2(); gap || k.w.fault(2, "producer asks for a new epoch") { // a gap in its sequences
+		if gap := how == gaveUp && !t.by.v2(); gap || k.w.fault(2, "producer asks for a new epoch") {
+			// a gap in its sequences
 			k.initProducer()
 		} else {
 			k.soon(k.poll)

@@ -45,7 +45,8 @@ func Request[T kmsg.Response](t *testing.T, n Node, listener string, req kmsg.Re
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, n.Addr(listener).String(), wire.DialOptions{ClientID: "test"})
+	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, n.Addr(listener).String(),
+		wire.DialOptions{ClientID: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +68,8 @@ func (a atMost) MaxVersion() int16 { return a.max }
 // Client returns a client of the PLAINTEXT listener that is closed when the test ends.
 func Client(t *testing.T, n Node) *kgo.Client {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Addr("PLAINTEXT").String()), kgo.MetadataMinAge(20*time.Millisecond), kgo.UnknownTopicRetries(-1))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(n.Addr("PLAINTEXT").String()), kgo.MetadataMinAge(20*time.Millisecond),
+		kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		t.Fatal(err)
 	}

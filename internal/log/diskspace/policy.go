@@ -205,7 +205,8 @@ type FullError struct {
 }
 
 func (e *FullError) Error() string {
-	return fmt.Sprintf("the disk is full: %d bytes are free and %d are kept in reserve (log.dir.reserve.bytes); writes resume when space is freed", e.Usable, e.Reserve)
+	return fmt.Sprintf("the disk is full: %d bytes are free and %d are kept in reserve (log.dir.reserve.bytes); writes resume when space is freed",
+		e.Usable, e.Reserve)
 }
 
 // Is matches syscall.ENOSPC.

@@ -51,7 +51,8 @@ func TestE072_disk_space_levels(t *testing.T) {
 			{10, 8400, Filling, 400 * time.Second}},
 		"slowly": {{0, 1e6, Plenty, unknown}, {600, 1e6 - 600, Plenty, unknown}}, // 11 days
 		"to the end and back": {{0, 9000, Plenty, unknown}, {1, 1001, Plenty, unknown}, {1, 1000, SoftLimit, unknown},
-			{1, 401, SoftLimit, unknown}, {1, 400, Reserve, unknown}, {1, 0, Reserve, unknown}, {1, 500, Reserve, unknown},
+			{1, 401, SoftLimit, unknown}, {1, 400, Reserve, unknown}, {1, 0, Reserve, unknown},
+			{1, 500, Reserve, unknown},
 			{1, 501, SoftLimit, unknown}, {1, 1100, SoftLimit, unknown}, {1, 1101, Plenty, unknown}},
 		"all at once": {{0, 9000, Plenty, unknown}, {1, 10, Reserve, unknown}, {1, 9000, Plenty, unknown}},
 	} {
@@ -65,7 +66,8 @@ func TestE072_disk_space_levels(t *testing.T) {
 			if !ok {
 				left = unknown
 			}
-			if l.level != s.level || left.Round(time.Millisecond) != s.left.Round(time.Millisecond) && s.left != unknown || ok != (s.left != unknown) {
+			if l.level != s.level || left.Round(time.Millisecond) != s.left.Round(time.Millisecond) &&
+				s.left != unknown || ok != (s.left != unknown) {
 				t.Errorf("%s, step %d: %v, %v left, want %v, %v", name, i, l.level, left, s.level, s.left)
 			}
 			if changed != (level != l.level) {

@@ -106,7 +106,8 @@ func ParseOffsetIndex(data []byte, logSize int64) ([]OffsetEntry, error) {
 	for ; len(data) > 0; data = data[OffsetEntrySize:] {
 		e := parseOffsetEntry(data)
 		if e.RelativeOffset <= last.RelativeOffset || e.Position <= last.Position || int64(e.Position) >= logSize {
-			return nil, fmt.Errorf("entry %d (%d at %d) does not follow (%d at %d) in a log of %d bytes", len(entries), e.RelativeOffset,
+			return nil, fmt.Errorf("entry %d (%d at %d) does not follow (%d at %d) in a log of %d bytes", len(entries),
+				e.RelativeOffset,
 				e.Position, last.RelativeOffset, last.Position, logSize)
 		}
 		entries = append(entries, e)

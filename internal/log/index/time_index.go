@@ -97,7 +97,8 @@ func ParseTimeIndex(data []byte) ([]TimeEntry, error) {
 	for ; len(data) > 0; data = data[TimeEntrySize:] {
 		e := parseTimeEntry(data)
 		if e.Timestamp <= last.Timestamp || e.RelativeOffset < last.RelativeOffset {
-			return nil, fmt.Errorf("entry %d (%d at %d) does not follow (%d at %d)", len(entries), e.Timestamp, e.RelativeOffset,
+			return nil, fmt.Errorf("entry %d (%d at %d) does not follow (%d at %d)", len(entries), e.Timestamp,
+				e.RelativeOffset,
 				last.Timestamp, last.RelativeOffset)
 		}
 		entries = append(entries, e)

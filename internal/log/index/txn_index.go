@@ -45,8 +45,10 @@ func ParseTxnIndex(data []byte, base int64) ([]TxnEntry, error) {
 			return nil, fmt.Errorf("entry %d ends at %d, not above %d", len(entries), e.LastOffset, last)
 		}
 		// The marker must follow the data, and no open transaction can start at the marker's offset.
-		if e.FirstOffset < 0 || e.FirstOffset >= e.LastOffset || e.ProducerID < 0 || e.LastStableOffset == e.LastOffset || e.LastStableOffset > e.LastOffset+1 {
-			return nil, fmt.Errorf("invalid entry %d: producer %d, offsets %d to %d, last stable offset %d", len(entries), e.ProducerID, e.FirstOffset, e.LastOffset, e.LastStableOffset)
+		if e.FirstOffset < 0 || e.FirstOffset >= e.LastOffset || e.ProducerID < 0 ||
+			e.LastStableOffset == e.LastOffset || e.LastStableOffset > e.LastOffset+1 {
+			return nil, fmt.Errorf("invalid entry %d: producer %d, offsets %d to %d, last stable offset %d",
+				len(entries), e.ProducerID, e.FirstOffset, e.LastOffset, e.LastStableOffset)
 		}
 		last = e.LastOffset
 		entries = append(entries, e)

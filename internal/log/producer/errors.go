@@ -64,7 +64,8 @@ type CoordinatorFencedError struct {
 }
 
 func (e *CoordinatorFencedError) Error() string {
-	return fmt.Sprintf("marker for producer %d has coordinator epoch %d, current is %d", e.ProducerID, e.Epoch, e.Current)
+	return fmt.Sprintf("marker for producer %d has coordinator epoch %d, current is %d", e.ProducerID, e.Epoch,
+		e.Current)
 }
 
 // Is matches ErrCoordinatorFenced.

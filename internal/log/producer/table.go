@@ -138,7 +138,9 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 		return nil, &InvalidProducerEpochError{b.ProducerID(), e, st.Epoch}
 	}
 	if !client && o.GuardExpired {
-		return nil, &InvalidTxnStateError{b.ProducerID(), "the transaction that was verified with its coordinator has ended"}
+		return nil, &InvalidTxnStateError{
+			b.ProducerID(), "the transaction that was verified with its coordinator has ended",
+		}
 	}
 	// This also applies to offset commits, whose transaction may have ended since the coordinator checked it.
 	inTxn := st != nil && st.TxnFirstOffset >= 0
@@ -226,8 +228,9 @@ func (p *Table) Appended(b record.Batch, wallMs int64) (aborted index.TxnEntry, 
 	}
 	st.LastTimestamp = b.MaxTimestamp()
 	st.LastSeen = max(st.LastTimestamp, wallMs)
-	st.Remember(BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(), OffsetDelta: b.LastOffsetDelta(),
-		LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
+	st.Remember(BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(),
+		OffsetDelta: b.LastOffsetDelta(),
+		LastOffset:  b.LastOffset(), Timestamp: b.MaxTimestamp()})
 	if b.IsTransactional() && st.TxnFirstOffset < 0 {
 		st.TxnFirstOffset = b.BaseOffset()
 		p.addOpen(openTxn{st.ID, st.TxnFirstOffset})

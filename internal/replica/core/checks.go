@@ -29,9 +29,13 @@ func (r *Role) CheckEpoch(requested int32, given bool) error {
 	case requested < r.LeaderEpoch && mutantFencedAccepted:
 		return nil
 	case requested < r.LeaderEpoch:
-		return &FencedLeaderEpochError{Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current()}
+		return &FencedLeaderEpochError{
+			Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current(),
+		}
 	default:
-		return &UnknownLeaderEpochError{Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current()}
+		return &UnknownLeaderEpochError{
+			Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current(),
+		}
 	}
 }
 
@@ -101,7 +105,9 @@ func (r *Role) CheckFetchRole(q FetchQuery) error {
 	if q.FromFollower() && !slices.Contains(r.Replicas, q.ReplicaID) {
 		// A newly added replica may fetch before this broker sees the reassignment.
 		if given {
-			return &UnknownLeaderEpochError{Topic: r.Topic, Partition: r.Partition, Requested: q.CurrentLeaderEpoch, Current: r.Current()}
+			return &UnknownLeaderEpochError{
+				Topic: r.Topic, Partition: r.Partition, Requested: q.CurrentLeaderEpoch, Current: r.Current(),
+			}
 		}
 		return r.NotLeader()
 	}
@@ -146,7 +152,9 @@ func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error
 
 // EndOffsetForEpoch implements OffsetForLeaderEpoch. It returns -1 for both fields if the epoch is unknown. The offset
 // may exceed the high watermark.
-func (r *Role) EndOffsetForEpoch(current int32, requested int32, pos Positions, epochs epoch.Cache) (OffsetAndEpoch, error) {
+func (r *Role) EndOffsetForEpoch(
+	current int32, requested int32, pos Positions, epochs epoch.Cache,
+) (OffsetAndEpoch, error) {
 	if err := r.Check(current, current != NoEpoch, true); err != nil {
 		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, err
 	}

@@ -42,7 +42,9 @@ func allAlive(int32) (BrokerStatus, bool) { return BrokerStatus{}, true }
 func leaderState(t testing.TB, leaderEpoch int32, minISR int, end int64, replicas ...int32) *State {
 	t.Helper()
 	s := NewState(1, "t", 0, minISR)
-	if _, ok := s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: leaderEpoch, Replicas: replicas, ISR: replicas}, end, t0); !ok {
+	if _, ok := s.BecomeLeader(LeaderAndISR{
+		Leader: 1, LeaderEpoch: leaderEpoch, Replicas: replicas, ISR: replicas,
+	}, end, t0); !ok {
 		t.Fatal("leadership rejected")
 	}
 	return s
@@ -58,7 +60,9 @@ type failer interface {
 // fetchAt records that follower id fetched at offset while the leader ended at end.
 func fetchAt(t failer, s *State, id int32, offset, end int64, at time.Time) {
 	t.Helper()
-	if err := s.UpdateFollower(FollowerFetch{ReplicaID: id, BrokerEpoch: -1, FetchOffset: offset, LogStart: 0, LeaderEnd: end, At: at}, allAlive); err != nil {
+	if err := s.UpdateFollower(FollowerFetch{
+		ReplicaID: id, BrokerEpoch: -1, FetchOffset: offset, LogStart: 0, LeaderEnd: end, At: at,
+	}, allAlive); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -69,10 +73,13 @@ func kind(err error) string {
 		err  error
 		name string
 	}{
-		{ErrOffsetOutOfRange, "1"}, {ErrUnknownTopicOrPartition, "3"}, {ErrNotLeaderOrFollower, "6"}, {ErrTimedOut, "7"},
+		{ErrOffsetOutOfRange, "1"}, {ErrUnknownTopicOrPartition, "3"}, {ErrNotLeaderOrFollower, "6"},
+		{ErrTimedOut, "7"},
 		{ErrNotEnoughReplicas, "19"}, {ErrNotEnoughReplicasAfterAppend, "20"}, {ErrInvalidRequiredAcks, "21"},
-		{ErrUnsupportedTimestamp, "35"}, {ErrDuplicatePartition, "42"}, {ErrPolicyViolation, "44"}, {ErrFencedLeaderEpoch, "74"},
-		{ErrUnknownLeaderEpoch, "75"}, {ErrOffsetNotAvailable, "78"}, {ErrUnknownTopicID, "100"}, {ErrInconsistentTopicID, "103"},
+		{ErrUnsupportedTimestamp, "35"}, {ErrDuplicatePartition, "42"}, {ErrPolicyViolation, "44"},
+		{ErrFencedLeaderEpoch, "74"},
+		{ErrUnknownLeaderEpoch, "75"}, {ErrOffsetNotAvailable, "78"}, {ErrUnknownTopicID, "100"},
+		{ErrInconsistentTopicID, "103"},
 		{ErrOffsetMovedToTieredStorage, "109"},
 	} {
 		if errors.Is(err, k.err) {
@@ -92,7 +99,9 @@ func TestCommonCheckComparesTheEpochBeforeTheRole(t *testing.T) {
 	t.Parallel()
 	leader := leaderState(t, 5, 1, 0, 1).Role()
 	f := NewState(1, "t", 0, 1)
-	f.BecomeFollower(LeaderAndISR{Leader: 2, LeaderEpoch: 5, Replicas: []int32{1, 2}, ISR: []int32{2}}, Positions{}, 0, false)
+	f.BecomeFollower(LeaderAndISR{
+		Leader: 2, LeaderEpoch: 5, Replicas: []int32{1, 2}, ISR: []int32{2},
+	}, Positions{}, 0, false)
 	follower := f.Role()
 	for _, c := range []struct {
 		epoch            int32
@@ -154,9 +163,13 @@ func TestFetchPrecedence(t *testing.T) {
 		{9, 7, 90, 7, "75"}, // not a replica, with an epoch
 		{9, -1, 90, 7, "6"}, // not a replica, without an epoch
 	} {
-		q := FetchQuery{ReplicaID: c.id, CurrentLeaderEpoch: c.current, FetchOffset: c.offset, LastFetchedEpoch: c.last, MayReadFollower: true}
+		q := FetchQuery{
+			ReplicaID: c.id, CurrentLeaderEpoch: c.current, FetchOffset: c.offset, LastFetchedEpoch: c.last,
+			MayReadFollower: true,
+		}
 		if got := fetchOutcome(role, q, vectorPositions, vectorEpochs()); got != c.want {
-			t.Errorf("fetch by %d at (%d, epoch %d, last %d): %s, want %s", c.id, c.offset, c.current, c.last, got, c.want)
+			t.Errorf("fetch by %d at (%d, epoch %d, last %d): %s, want %s", c.id, c.offset, c.current, c.last, got,
+				c.want)
 		}
 	}
 }
@@ -185,13 +198,17 @@ func fetchOutcome(r *Role, q FetchQuery, pos Positions, epochs epoch.Cache) stri
 func TestFetchFromAFollower(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
-	s.BecomeFollower(LeaderAndISR{Leader: 2, LeaderEpoch: 7, Replicas: []int32{1, 2, 3}, ISR: []int32{2}}, vectorPositions, 7, true)
+	s.BecomeFollower(LeaderAndISR{
+		Leader: 2, LeaderEpoch: 7, Replicas: []int32{1, 2, 3}, ISR: []int32{2},
+	}, vectorPositions, 7, true)
 	for _, c := range []struct {
 		id   int32
 		may  bool
 		want string
 	}{{ConsumerID, true, "read<95"}, {ConsumerID, false, "6"}, {3, true, "6"}, {FutureReplicaID, false, "read<100"}} {
-		q := FetchQuery{ReplicaID: c.id, CurrentLeaderEpoch: 7, FetchOffset: 50, LastFetchedEpoch: -1, MayReadFollower: c.may}
+		q := FetchQuery{
+			ReplicaID: c.id, CurrentLeaderEpoch: 7, FetchOffset: 50, LastFetchedEpoch: -1, MayReadFollower: c.may,
+		}
 		if got := fetchOutcome(s.Role(), q, vectorPositions, vectorEpochs()); got != c.want {
 			t.Errorf("fetch by %d (may read follower %v): %s, want %s", c.id, c.may, got, c.want)
 		}
@@ -209,7 +226,9 @@ func TestFetchBelowTheLocalLogStart(t *testing.T) {
 		offset int64
 		want   string
 	}{{2, 30, "109"}, {ConsumerID, 30, "remote"}, {2, 40, "read<100"}, {ConsumerID, 19, "1"}} {
-		q := FetchQuery{ReplicaID: c.id, CurrentLeaderEpoch: 7, FetchOffset: c.offset, LastFetchedEpoch: -1, MayReadFollower: true}
+		q := FetchQuery{
+			ReplicaID: c.id, CurrentLeaderEpoch: 7, FetchOffset: c.offset, LastFetchedEpoch: -1, MayReadFollower: true,
+		}
 		if got := fetchOutcome(role, q, pos, vectorEpochs()); got != c.want {
 			t.Errorf("fetch by %d at %d: %s, want %s", c.id, c.offset, got, c.want)
 		}
@@ -229,7 +248,10 @@ func TestE024_below_the_log_start_wins_over_divergence(t *testing.T) {
 		epochs epoch.Cache
 		want   string
 	}{{13, 3, epochs, "div(2,15)"}, {16, 3, epochs, "div(2,15)"}, {11, 3, epochs, "1"}, {13, 3, epoch.Cache{}, "1"}} {
-		q := FetchQuery{ReplicaID: ConsumerID, CurrentLeaderEpoch: -1, FetchOffset: c.offset, LastFetchedEpoch: c.last, MayReadFollower: true}
+		q := FetchQuery{
+			ReplicaID: ConsumerID, CurrentLeaderEpoch: -1, FetchOffset: c.offset, LastFetchedEpoch: c.last,
+			MayReadFollower: true,
+		}
 		got := fetchOutcome(role, q, pos, c.epochs)
 		if got != c.want {
 			t.Errorf("(%d, last %d): %s, want %s", c.offset, c.last, got, c.want)
@@ -279,7 +301,10 @@ func TestListOffsetsVectors(t *testing.T) {
 		{"latest replica", source(pos), call{-1, 2, 1}, "(100,-1,7)"},
 		{"latest debug", source(pos), call{-1, -2, 0}, "(100,-1,7)"},
 		{"earliest", source(pos), call{-2, -1, 0}, "(20,-1,2)"},
-		{"earliest below the first epoch", with(func(s *OffsetSource) { s.LogStart, s.LocalLogStart = 15, 15 }), call{-2, -1, 0}, "(15,-1,-1)"},
+		{
+			"earliest below the first epoch", with(func(s *OffsetSource) { s.LogStart, s.LocalLogStart = 15, 15 }),
+			call{-2, -1, 0}, "(15,-1,-1)",
+		},
 		{"earliest local", source(pos), call{-4, -1, 0}, "(20,-1,2)"},
 		{"tiered, not tiered", source(pos), call{-5, -1, 0}, "(-1,-1,-1)"},
 		{"pending, not tiered", source(pos), call{-6, -1, 0}, "(-1,-1,-1)"},
@@ -307,7 +332,9 @@ func TestListOffsetsVectors(t *testing.T) {
 		{"other negative", source(pos), call{-7, -1, 0}, "35"},
 		{"empty cache", OffsetSource{Positions: Positions{}, HighestRemote: -1}, call{-2, -1, 0}, "(0,-1,-1)"},
 	} {
-		got, err := role.ListOffset(OffsetQuery{Timestamp: c.call.ts, ReplicaID: c.call.id, CurrentLeaderEpoch: 7, Isolation: c.call.iso}, c.src)
+		got, err := role.ListOffset(OffsetQuery{
+			Timestamp: c.call.ts, ReplicaID: c.call.id, CurrentLeaderEpoch: 7, Isolation: c.call.iso,
+		}, c.src)
 		out := fmt.Sprintf("(%d,%d,%d)", got.Offset, got.Timestamp, got.Epoch)
 		if err != nil {
 			if out != "(-1,-1,-1)" {
@@ -342,8 +369,10 @@ func TestOffsetForLeaderEpochVectors(t *testing.T) {
 		current, requested int32
 		want               string
 	}{
-		{7, -1, "(-1,-1)"}, {7, 0, "(0,20)"}, {7, 1, "(1,20)"}, {7, 2, "(2,35)"}, {7, 3, "(3,50)"}, {7, 4, "(3,50)"}, {7, 5, "(3,50)"},
-		{7, 6, "(6,80)"}, {7, 7, "(7,100)"}, {7, 8, "(-1,-1)"}, {-1, 7, "(7,100)"}, {6, 7, "74"}, {8, 7, "75"}, {-2, 7, "74"},
+		{7, -1, "(-1,-1)"}, {7, 0, "(0,20)"}, {7, 1, "(1,20)"}, {7, 2, "(2,35)"}, {7, 3, "(3,50)"}, {7, 4, "(3,50)"},
+		{7, 5, "(3,50)"},
+		{7, 6, "(6,80)"}, {7, 7, "(7,100)"}, {7, 8, "(-1,-1)"}, {-1, 7, "(7,100)"}, {6, 7, "74"}, {8, 7, "75"},
+		{-2, 7, "74"},
 	} {
 		got, err := role.EndOffsetForEpoch(c.current, c.requested, vectorPositions, vectorEpochs())
 		out := fmt.Sprintf("(%d,%d)", got.Epoch, got.Offset)
@@ -417,7 +446,9 @@ func adopt(t failer, s *State, c AlterPartition) {
 	for _, m := range c.NewISR {
 		isr = append(isr, m.ID)
 	}
-	r := s.AlterPartitionDone(c, AlterAccepted, LeaderAndISR{Leader: 1, LeaderEpoch: c.LeaderEpoch, PartitionEpoch: c.PartitionEpoch + 1, ISR: isr})
+	r := s.AlterPartitionDone(c, AlterAccepted, LeaderAndISR{
+		Leader: 1, LeaderEpoch: c.LeaderEpoch, PartitionEpoch: c.PartitionEpoch + 1, ISR: isr,
+	})
 	if c.Joining < 0 && r == AlterWaiting {
 		next := s.Role().LeaderAndISR
 		next.PartitionEpoch, next.ISR = c.PartitionEpoch+1, isr
@@ -446,8 +477,12 @@ func TestNewLeaderWaitsForItsFollowers(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
 	both := []int32{1, 2}
-	s.BecomeFollower(LeaderAndISR{Leader: 2, LeaderEpoch: 3, PartitionEpoch: 3, Replicas: both, ISR: both}, Positions{End: 100}, 3, true)
-	start, ok := s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 4, PartitionEpoch: 4, Replicas: both, ISR: both, Recovering: true}, 100, t0)
+	s.BecomeFollower(LeaderAndISR{
+		Leader: 2, LeaderEpoch: 3, PartitionEpoch: 3, Replicas: both, ISR: both,
+	}, Positions{End: 100}, 3, true)
+	start, ok := s.BecomeLeader(LeaderAndISR{
+		Leader: 1, LeaderEpoch: 4, PartitionEpoch: 4, Replicas: both, ISR: both, Recovering: true,
+	}, 100, t0)
 	if !ok || !start.NewEpoch || start.EpochStart != 100 || s.Role().Recovering {
 		t.Fatalf("start %+v %v, recovering %v", start, ok, s.Role().Recovering)
 	}
@@ -458,15 +493,21 @@ func TestNewLeaderWaitsForItsFollowers(t *testing.T) {
 	if hw, _ := s.NextHighWatermark(80, 100, t0, lag, allAlive); hw != 90 {
 		t.Errorf("high watermark %d", hw)
 	}
-	start, _ = s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 4, PartitionEpoch: 5, Replicas: both, ISR: both}, 120, t0)
+	start, _ = s.BecomeLeader(LeaderAndISR{
+		Leader: 1, LeaderEpoch: 4, PartitionEpoch: 5, Replicas: both, ISR: both,
+	}, 120, t0)
 	if start.NewEpoch || s.Role().EpochStart != 100 || s.Followers()[0].End != 90 {
 		t.Errorf("an ISR change reset something: %+v, %+v", start, s.Followers())
 	}
-	start, _ = s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 5, PartitionEpoch: 6, Replicas: both, ISR: both}, 120, t0)
+	start, _ = s.BecomeLeader(LeaderAndISR{
+		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 6, Replicas: both, ISR: both,
+	}, 120, t0)
 	if !start.NewEpoch || s.Role().EpochStart != 120 || s.Followers()[0].End != 90 {
 		t.Errorf("re-elected: %+v, %+v", start, s.Followers())
 	}
-	if _, ok := s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 9, PartitionEpoch: 5, Replicas: both, ISR: both}, 120, t0); ok {
+	if _, ok := s.BecomeLeader(LeaderAndISR{
+		Leader: 1, LeaderEpoch: 9, PartitionEpoch: 5, Replicas: both, ISR: both,
+	}, 120, t0); ok {
 		t.Error("an older partition epoch was accepted")
 	}
 }
@@ -564,7 +605,9 @@ func TestISRChangeNamesTheEpochsThatFetched(t *testing.T) {
 	registered := map[int32]int64{1: 10, 2: 20, 3: 30}
 	brokers := func(id int32) (BrokerStatus, bool) { return BrokerStatus{Epoch: registered[id]}, true }
 	for _, id := range []int32{2, 3} {
-		if err := s.UpdateFollower(FollowerFetch{ReplicaID: id, BrokerEpoch: registered[id], FetchOffset: 10, LeaderEnd: 10, At: t0}, brokers); err != nil {
+		if err := s.UpdateFollower(FollowerFetch{
+			ReplicaID: id, BrokerEpoch: registered[id], FetchOffset: 10, LeaderEnd: 10, At: t0,
+		}, brokers); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -655,13 +698,16 @@ func TestAlterPartitionReactions(t *testing.T) {
 		{-1, LeaderAndISR{}, AlterRetry, true},
 	} {
 		s := NewState(1, "t", 0, 2)
-		s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 4, PartitionEpoch: 7, Replicas: all, ISR: []int32{1}}, 10, t0)
+		s.BecomeLeader(LeaderAndISR{
+			Leader: 1, LeaderEpoch: 4, PartitionEpoch: 7, Replicas: all, ISR: []int32{1},
+		}, 10, t0)
 		fetchAt(t, s, 2, 10, 10, t0)
 		sent, ok := s.ProposeExpand(2, 10, allAlive)
 		if !ok {
 			t.Fatal("no proposal")
 		}
-		if got := s.AlterPartitionDone(sent, AlterOutcomeOf(c.code), c.returned); got != c.want || s.InFlight() != c.inFlight {
+		if got := s.AlterPartitionDone(sent, AlterOutcomeOf(c.code), c.returned); got != c.want ||
+			s.InFlight() != c.inFlight {
 			t.Errorf("code %d, %+v: reaction %d, in flight %v", c.code, c.returned, got, s.InFlight())
 		}
 		if wantISR := map[bool]int{true: 2, false: 1}[c.want == AlterAdopted]; len(s.Role().ISR) != wantISR {
@@ -669,7 +715,8 @@ func TestAlterPartitionReactions(t *testing.T) {
 		}
 		// After a metadata update, a late response is ignored.
 		s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 4, PartitionEpoch: 9, Replicas: all, ISR: all}, 10, t0)
-		if got := s.AlterPartitionDone(sent, AlterRejected, LeaderAndISR{}); got != AlterIgnored || s.Role().PartitionEpoch != 9 {
+		if got := s.AlterPartitionDone(sent, AlterRejected, LeaderAndISR{}); got != AlterIgnored ||
+			s.Role().PartitionEpoch != 9 {
 			t.Errorf("a late answer was taken: %d", got)
 		}
 	}
@@ -737,7 +784,9 @@ func TestLowWatermark(t *testing.T) {
 		t.Error("known before the followers fetched")
 	}
 	fenced := func(id int32) (BrokerStatus, bool) { return BrokerStatus{Fenced: id == 3}, true }
-	if err := s.UpdateFollower(FollowerFetch{ReplicaID: 2, BrokerEpoch: -1, FetchOffset: 60, LogStart: 30, LeaderEnd: 60, At: t0}, allAlive); err != nil {
+	if err := s.UpdateFollower(FollowerFetch{
+		ReplicaID: 2, BrokerEpoch: -1, FetchOffset: 60, LogStart: 30, LeaderEnd: 60, At: t0,
+	}, allAlive); err != nil {
 		t.Fatal(err)
 	}
 	if low, known := s.LowWatermark(50, fenced); !known || low != 30 {

@@ -22,7 +22,8 @@ var (
 	ErrTimedOut = errors.New("timed out waiting for replication")
 	// ErrOffsetNotAvailable: a new leader's high watermark is below its epoch start offset, so ListOffsets could go
 	// backwards (KIP-207).
-	ErrOffsetNotAvailable = errors.New("offset not available: the high watermark has not reached the start of the leader epoch")
+	ErrOffsetNotAvailable = errors.New(
+		"offset not available: the high watermark has not reached the start of the leader epoch")
 	// ErrUnsupportedTimestamp: a negative timestamp that this version of ListOffsets does not define.
 	ErrUnsupportedTimestamp = errors.New("timestamp has no meaning in this version")
 	// ErrDuplicatePartition: one request names the same partition twice.
@@ -33,7 +34,8 @@ var (
 	ErrPolicyViolation = errors.New("cleanup.policy does not contain delete")
 	// ErrTxnUnverified: the transaction coordinator was unavailable to verify the partition. Nothing was written; the
 	// producer retries.
-	ErrTxnUnverified = errors.New("unable to verify that the partition is part of the transaction: its coordinator is not available")
+	ErrTxnUnverified = errors.New(
+		"unable to verify that the partition is part of the transaction: its coordinator is not available")
 	// ErrSeveralProducers: the transactional batches of one request are of more than one producer.
 	ErrSeveralProducers = errors.New("transactional records of more than one producer id or epoch in one request")
 	// ErrClosed: the manager has been closed.
@@ -64,7 +66,8 @@ type NotLeaderOrFollowerError struct {
 var ErrNotLeaderOrFollower = errors.New("not leader or follower")
 
 func (e *NotLeaderOrFollowerError) Error() string {
-	return fmt.Sprintf("not leader or follower of %s-%d: leader is %d in epoch %d", e.Topic, e.Partition, e.Current.Leader, e.Current.Epoch)
+	return fmt.Sprintf("not leader or follower of %s-%d: leader is %d in epoch %d", e.Topic, e.Partition,
+		e.Current.Leader, e.Current.Epoch)
 }
 
 // Is makes errors.Is(err, ErrNotLeaderOrFollower) true.
@@ -85,7 +88,8 @@ type FencedLeaderEpochError struct {
 var ErrFencedLeaderEpoch = errors.New("fenced leader epoch")
 
 func (e *FencedLeaderEpochError) Error() string {
-	return fmt.Sprintf("leader epoch %d of %s-%d is fenced: current epoch is %d", e.Requested, e.Topic, e.Partition, e.Current.Epoch)
+	return fmt.Sprintf("leader epoch %d of %s-%d is fenced: current epoch is %d", e.Requested, e.Topic, e.Partition,
+		e.Current.Epoch)
 }
 
 // Is makes errors.Is(err, ErrFencedLeaderEpoch) true.
@@ -103,7 +107,8 @@ type UnknownLeaderEpochError struct {
 var ErrUnknownLeaderEpoch = errors.New("unknown leader epoch")
 
 func (e *UnknownLeaderEpochError) Error() string {
-	return fmt.Sprintf("leader epoch %d of %s-%d is not known yet: current epoch is %d", e.Requested, e.Topic, e.Partition, e.Current.Epoch)
+	return fmt.Sprintf("leader epoch %d of %s-%d is not known yet: current epoch is %d", e.Requested, e.Topic,
+		e.Partition, e.Current.Epoch)
 }
 
 // Is makes errors.Is(err, ErrUnknownLeaderEpoch) true.
@@ -143,13 +148,15 @@ var ErrOffsetOutOfRange = errors.New("offset out of range")
 
 func (e *OffsetOutOfRangeError) Error() string {
 	if e.LastFetchedEpoch > e.LatestEpoch {
-		return fmt.Sprintf("last fetched epoch %d at offset %d of %s-%d is above every known epoch (latest %d)", e.LastFetchedEpoch, e.Requested, e.Topic, e.Partition, e.LatestEpoch)
+		return fmt.Sprintf("last fetched epoch %d at offset %d of %s-%d is above every known epoch (latest %d)",
+			e.LastFetchedEpoch, e.Requested, e.Topic, e.Partition, e.LatestEpoch)
 	}
 	bound := "end"
 	if e.HighWatermarkBound {
 		bound = "high watermark"
 	}
-	return fmt.Sprintf("offset %d of %s-%d is out of range: log start %d, %s %d", e.Requested, e.Topic, e.Partition, e.LogStart, bound, e.LogEnd)
+	return fmt.Sprintf("offset %d of %s-%d is out of range: log start %d, %s %d", e.Requested, e.Topic, e.Partition,
+		e.LogStart, bound, e.LogEnd)
 }
 
 // Is makes errors.Is(err, ErrOffsetOutOfRange) true.

@@ -107,7 +107,8 @@ func (s *State) maximalISRSize() int {
 // fetching with its current broker epoch.
 func (s *State) eligible(p *Progress, brokers BrokerLookup) bool {
 	b, ok := brokers(p.ID)
-	return ok && !b.Fenced && !b.ShuttingDown && (p.BrokerEpoch == -1 || p.BrokerEpoch == b.Epoch || mutantStaleBrokerEpoch)
+	return ok && !b.Fenced && !b.ShuttingDown &&
+		(p.BrokerEpoch == -1 || p.BrokerEpoch == b.Epoch || mutantStaleBrokerEpoch)
 }
 
 // ProposeExpand proposes adding a follower that has reached both the high watermark and the leader epoch's start
@@ -128,7 +129,9 @@ func (s *State) ProposeExpand(id int32, hw int64, brokers BrokerLookup) (change 
 
 // ProposeShrink proposes removing the followers that have been behind for longer than lag. ok is false if there are
 // none or a change is in flight.
-func (s *State) ProposeShrink(end int64, now time.Time, lag time.Duration, brokers BrokerLookup) (change AlterPartition, ok bool) {
+func (s *State) ProposeShrink(
+	end int64, now time.Time, lag time.Duration, brokers BrokerLookup,
+) (change AlterPartition, ok bool) {
 	if s.role.Kind != RoleLeader || s.pending != nil {
 		return AlterPartition{}, false
 	}

@@ -68,7 +68,8 @@ type OffsetSource struct {
 // Until a new leader's high watermark reaches its epoch start offset, consumer lookups that could go backwards fail
 // with ErrOffsetNotAvailable (KIP-207).
 func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, error) {
-	if err := r.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != NoEpoch, q.ReplicaID != DebugConsumerID && q.ReplicaID != FutureReplicaID); err != nil {
+	if err := r.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != NoEpoch, q.ReplicaID != DebugConsumerID &&
+		q.ReplicaID != FutureReplicaID); err != nil {
 		return NoTimestampAndOffset, err
 	}
 	lastFetchable := src.End

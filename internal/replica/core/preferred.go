@@ -2,7 +2,9 @@ package core
 
 // PreferredReadReplica returns the most caught-up ISR follower in rack that has offset (KIP-392). ok is false if there
 // is none or the leader itself is in rack. pos describes the leader's log.
-func (s *State) PreferredReadReplica(rack string, offset int64, pos Positions, brokers BrokerLookup) (id int32, ok bool) {
+func (s *State) PreferredReadReplica(
+	rack string, offset int64, pos Positions, brokers BrokerLookup,
+) (id int32, ok bool) {
 	if s.role.Kind != RoleLeader || rack == "" || offset < pos.LogStart || offset > pos.End {
 		return 0, false
 	}

@@ -72,7 +72,8 @@ func (m *model) advance() {
 }
 
 // TestHighWatermarkAndISRMatchModel drives a leader of four replicas and the model with the same
-// produces, fetches, fencings, passing time and controller responses, and compares high watermark, ISR and proposals after each.
+// produces, fetches, fencings, passing time and controller responses, and compares high watermark, ISR and proposals
+// after each.
 func TestHighWatermarkAndISRMatchModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {

@@ -79,7 +79,9 @@ type cluster struct {
 
 func newCluster(t *rapid.T) *cluster {
 	all := []int32{1, 2, 3}
-	c := &cluster{t: t, now: t0, brokers: map[int32]*simBroker{}, truth: LeaderAndISR{Leader: 1, Replicas: all, ISR: all}}
+	c := &cluster{
+		t: t, now: t0, brokers: map[int32]*simBroker{}, truth: LeaderAndISR{Leader: 1, Replicas: all, ISR: all},
+	}
 	minISR := rapid.IntRange(1, 3).Draw(t, "min isr")
 	for _, id := range all {
 		c.brokers[id] = &simBroker{id: id, up: true, epoch: int64(id), state: NewState(id, "t", 0, minISR)}
@@ -110,7 +112,8 @@ func (c *cluster) learn(b *simBroker) {
 			// Main invariant: a cleanly elected leader has every committed record.
 			for offset, number := range c.committed {
 				if int64(offset) >= b.end() || b.records[offset].number != number {
-					c.t.Fatalf("broker %d leads epoch %d without committed record %d at offset %d", b.id, c.truth.LeaderEpoch, number, offset)
+					c.t.Fatalf("broker %d leads epoch %d without committed record %d at offset %d", b.id,
+						c.truth.LeaderEpoch, number, offset)
 				}
 			}
 		}
@@ -139,7 +142,8 @@ func (c *cluster) advance(b *simBroker) {
 		case offset == len(c.committed):
 			c.committed = append(c.committed, number)
 		case c.committed[offset] != number:
-			c.t.Fatalf("broker %d in epoch %d commits record %d at offset %d, which had %d", b.id, b.state.Role().LeaderEpoch, number, offset, c.committed[offset])
+			c.t.Fatalf("broker %d in epoch %d commits record %d at offset %d, which had %d", b.id,
+				b.state.Role().LeaderEpoch, number, offset, c.committed[offset])
 		}
 	}
 }
@@ -180,8 +184,8 @@ func (c *cluster) stop(b *simBroker) {
 	})
 }
 
-// start brings it back as a new incarnation with its records, and a high watermark as old as its checkpoint; or, when it is
-// not in the ISR, perhaps with an empty disk.
+// start brings it back as a new incarnation with its records, and a high watermark as old as its checkpoint; or, when
+// it is not in the ISR, perhaps with an empty disk.
 func (c *cluster) start(b *simBroker) {
 	b.up, b.failed = true, false
 	b.epoch += 10
@@ -208,7 +212,10 @@ func (c *cluster) arrive(i int) {
 	}
 	response, decision, sent, hw := FollowResponse{}, FetchDecision{}, []simRecord(nil), leader.hw
 	role := leader.state.Role()
-	q := FetchQuery{ReplicaID: f.from, CurrentLeaderEpoch: f.requested.CurrentLeaderEpoch, FetchOffset: f.requested.FetchOffset, LastFetchedEpoch: f.requested.LastFetchedEpoch}
+	q := FetchQuery{
+		ReplicaID: f.from, CurrentLeaderEpoch: f.requested.CurrentLeaderEpoch, FetchOffset: f.requested.FetchOffset,
+		LastFetchedEpoch: f.requested.LastFetchedEpoch,
+	}
 	response.Err = role.CheckFetchRole(q)
 	if response.Err == nil {
 		decision, response.Err = role.CheckFetchOffset(q, leader.positions(), leader.epochs)
@@ -218,8 +225,9 @@ func (c *cluster) arrive(i int) {
 	} else if response.Err == nil {
 		n := rapid.Int64Range(0, leader.end()-f.requested.FetchOffset).Draw(c.t, "records")
 		sent = slices.Clone(leader.records[f.requested.FetchOffset : f.requested.FetchOffset+n])
-		response.Err = leader.state.UpdateFollower(FollowerFetch{ReplicaID: f.from, BrokerEpoch: f.brokerEpoch, FetchOffset: f.requested.FetchOffset,
-			LeaderEnd: leader.end(), At: c.now}, c.lookup)
+		response.Err = leader.state.UpdateFollower(FollowerFetch{ReplicaID: f.from, BrokerEpoch: f.brokerEpoch,
+			FetchOffset: f.requested.FetchOffset,
+			LeaderEnd:   leader.end(), At: c.now}, c.lookup)
 		if response.Err == nil {
 			if change, ok := leader.state.ProposeExpand(f.from, leader.hw, c.lookup); ok {
 				c.changes = append(c.changes, change)
@@ -228,7 +236,8 @@ func (c *cluster) arrive(i int) {
 		}
 	}
 	// Only the incarnation that sent the fetch receives the response.
-	if !follower.up || follower.epoch != f.brokerEpoch || follower.state.Role().Kind != RoleFollower || follower.failed {
+	if !follower.up || follower.epoch != f.brokerEpoch || follower.state.Role().Kind != RoleFollower ||
+		follower.failed {
 		return
 	}
 	switch step := Follow(f.requested, follower.fetchPosition(), response); step {
@@ -302,7 +311,8 @@ func (c *cluster) check() {
 			for i := min(len(a.records), len(b.records)) - 1; i >= 0; i-- {
 				if a.records[i].epoch == b.records[i].epoch {
 					if !slices.Equal(a.records[:i+1], b.records[:i+1]) {
-						c.t.Fatalf("brokers %d and %d differ below offset %d of epoch %d:\n%v\n%v", a.id, b.id, i, a.records[i].epoch, a.records, b.records)
+						c.t.Fatalf("brokers %d and %d differ below offset %d of epoch %d:\n%v\n%v", a.id, b.id, i,
+							a.records[i].epoch, a.records, b.records)
 					}
 					break
 				}
@@ -312,9 +322,9 @@ func (c *cluster) check() {
 }
 
 // TestNoCommittedRecordIsLost drives three brokers through crashes, clean elections, delayed metadata, delayed and late
-// fetches and lost AlterPartition responses, at any min.insync.replicas: replicas that share (offset, epoch) share all before
-// it (P4), and a record that a high watermark has passed is in the log of every later leader (P5). At the end, with
-// everyone up, all logs become equal. One planted bug in the core takes up to a thousand runs to show.
+// fetches and lost AlterPartition responses, at any min.insync.replicas: replicas that share (offset, epoch) share all
+// before it (P4), and a record that a high watermark has passed is in the log of every later leader (P5). At the end,
+// with everyone up, all logs become equal. One planted bug in the core takes up to a thousand runs to show.
 func TestNoCommittedRecordIsLost(t *testing.T) {
 	t.Parallel()
 	for range 10 {

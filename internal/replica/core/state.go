@@ -241,7 +241,10 @@ func (s *State) BecomeFollower(p LeaderAndISR, pos Positions, latest int32, know
 }
 
 func (s *State) setRole(kind RoleKind, p LeaderAndISR, epochStart int64, since int32) {
-	s.role = &Role{Topic: s.role.Topic, Partition: s.role.Partition, Kind: kind, LeaderAndISR: p, EpochStart: epochStart, LeadingSince: since}
+	s.role = &Role{
+		Topic: s.role.Topic, Partition: s.role.Partition, Kind: kind, LeaderAndISR: p, EpochStart: epochStart,
+		LeadingSince: since,
+	}
 }
 
 // follower returns the progress of id, or nil if it is not a follower.

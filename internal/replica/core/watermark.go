@@ -7,7 +7,9 @@ import "time"
 // min.insync.replicas (KIP-966).
 //
 // hw and end describe the local log. brokers is not called if there are no followers.
-func (s *State) NextHighWatermark(hw, end int64, now time.Time, lag time.Duration, brokers BrokerLookup) (next int64, advanced bool) {
+func (s *State) NextHighWatermark(
+	hw, end int64, now time.Time, lag time.Duration, brokers BrokerLookup,
+) (next int64, advanced bool) {
 	if s.role.Kind != RoleLeader || s.UnderMinISR() {
 		return hw, false
 	}
@@ -17,7 +19,8 @@ func (s *State) NextHighWatermark(hw, end int64, now time.Time, lag time.Duratio
 		if mutantWatermarkEarly && f.End == NoOffset {
 			continue
 		}
-		if f.End < next && (s.inMaximalISR(f.ID) || !f.joinRejected && f.caughtUp(end, now, lag) && s.eligible(f, brokers)) {
+		if f.End < next && (s.inMaximalISR(f.ID) ||
+			!f.joinRejected && f.caughtUp(end, now, lag) && s.eligible(f, brokers)) {
 			next = f.End
 		}
 	}
@@ -41,7 +44,8 @@ func FollowerHighWatermark(leaderHW int64, pos Positions) int64 {
 // FollowerLogStart returns the follower's new log start offset. ok is false if the leader's is not higher, or exceeds
 // the follower's updated high watermark.
 func FollowerLogStart(leaderLogStart int64, pos Positions) (next int64, ok bool) {
-	if leaderLogStart <= pos.LogStart && !mutantLogStartBack || leaderLogStart == pos.LogStart || leaderLogStart < 0 || leaderLogStart > pos.HighWatermark {
+	if leaderLogStart <= pos.LogStart && !mutantLogStartBack || leaderLogStart == pos.LogStart || leaderLogStart < 0 ||
+		leaderLogStart > pos.HighWatermark {
 		return pos.LogStart, false
 	}
 	return leaderLogStart, true

@@ -115,7 +115,8 @@ func number(text string) any {
 
 // internal parses the decoded key and value of an internal topic record, if present.
 func internal(rest string, f fields) {
-	if key, payload, ok := strings.Cut(strings.TrimPrefix(rest, "[] "), " payload: "); ok && strings.HasPrefix(key, `key: {"type":`) {
+	if key, payload, ok := strings.Cut(strings.TrimPrefix(rest, "[] "), " payload: "); ok &&
+		strings.HasPrefix(key, `key: {"type":`) {
 		var k struct{ Data any }
 		var v struct{ Data any }
 		if json.Unmarshal([]byte(strings.TrimPrefix(key, "key: ")), &k) != nil {
@@ -133,7 +134,8 @@ func internal(rest string, f fields) {
 		Version float64
 		Data    any
 	}
-	if text, ok := strings.CutPrefix(rest, "[] payload: {\"type\":"); ok && json.Unmarshal([]byte("{\"type\":"+text), &m) == nil {
+	if text, ok := strings.CutPrefix(rest, "[] payload: {\"type\":"); ok &&
+		json.Unmarshal([]byte("{\"type\":"+text), &m) == nil {
 		f["type"], f["version"] = strings.ReplaceAll(strings.ToLower(m.Type), "_", ""), m.Version
 		f["value"] = plain(m.Data)
 	}
@@ -147,7 +149,8 @@ func plain(v any) any {
 		out := map[string]any{}
 		for name, value := range v {
 			name = strings.ToLower(name)
-			if value = plain(value); !isDefault(value) && name != "unknown" && name != "subscription" && name != "assignment" {
+			if value = plain(value); !isDefault(value) && name != "unknown" && name != "subscription" &&
+				name != "assignment" {
 				out[alias(name)] = value
 			}
 		}
@@ -164,7 +167,10 @@ func plain(v any) any {
 
 // alias maps Kafka's field names to Stele's where they differ.
 func alias(name string) string {
-	for _, pair := range [][2]string{{"groupinstanceid", "instanceid"}, {"rebalancetimeout", "rebalancetimeoutms"}, {"sessiontimeout", "sessiontimeoutms"}} {
+	for _, pair := range [][2]string{
+		{"groupinstanceid", "instanceid"}, {"rebalancetimeout", "rebalancetimeoutms"},
+		{"sessiontimeout", "sessiontimeoutms"},
+	} {
 		if name == pair[0] {
 			return pair[1]
 		}

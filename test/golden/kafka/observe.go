@@ -68,7 +68,10 @@ type State struct {
 
 // Observe captures the client-visible state of the given groups and all non-internal topics.
 func Observe(ctx context.Context, addr string, groups ...string) (State, error) {
-	s := State{Topics: map[string]Topic{}, Groups: map[string]Group{}, BrokerConfigs: map[string]string{}, Features: map[string]int16{}, LogDirs: map[string]int64{}}
+	s := State{
+		Topics: map[string]Topic{}, Groups: map[string]Group{}, BrokerConfigs: map[string]string{},
+		Features: map[string]int16{}, LogDirs: map[string]int64{},
+	}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
 	if err != nil {
 		return s, err
@@ -144,7 +147,8 @@ func Observe(ctx context.Context, addr string, groups ...string) (State, error) 
 
 func dynamic(resource kadm.ResourceConfig, into map[string]string) {
 	for _, entry := range resource.Configs {
-		if source := entry.Source.String(); strings.HasPrefix(source, "DYNAMIC_") && !strings.Contains(source, "LOGGER") {
+		if source := entry.Source.String(); strings.HasPrefix(source, "DYNAMIC_") &&
+			!strings.Contains(source, "LOGGER") {
 			into[entry.Key] = entry.MaybeValue()
 		}
 	}
@@ -219,11 +223,16 @@ func observeFeatures(ctx context.Context, cl *kgo.Client, s *State) error {
 }
 
 // read returns the records in [from, to) and whether any are transactional.
-func read(ctx context.Context, addr, topic string, partition int32, from, to int64, committed bool) (found []Record, transactional bool, err error) {
+func read(
+	ctx context.Context, addr, topic string, partition int32, from, to int64, committed bool,
+) (found []Record, transactional bool, err error) {
 	if from >= to {
 		return nil, false, nil
 	}
-	opts := []kgo.Opt{kgo.SeedBrokers(addr), kgo.KeepControlRecords(), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(from)}})}
+	opts := []kgo.Opt{
+		kgo.SeedBrokers(addr), kgo.KeepControlRecords(),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {partition: kgo.NewOffset().At(from)}}),
+	}
 	if committed {
 		opts = append(opts, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	}
@@ -244,7 +253,10 @@ func read(ctx context.Context, addr, topic string, partition int32, from, to int
 			if r.Attrs.IsControl() {
 				return
 			}
-			got := Record{Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: text(r.Key), Value: text(r.Value), Codec: r.Attrs.CompressionType()}
+			got := Record{
+				Offset: r.Offset, Epoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli(), Key: text(r.Key),
+				Value: text(r.Value), Codec: r.Attrs.CompressionType(),
+			}
 			for _, h := range r.Headers {
 				got.Headers = append(got.Headers, h.Key+"="+string(h.Value))
 			}

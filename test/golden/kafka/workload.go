@@ -47,10 +47,15 @@ type Producer struct {
 }
 
 // Send produces values as one batch from p to partition 0 of topic, and returns the base offset.
-func Send(ctx context.Context, cl *kgo.Client, topic string, p Producer, sequence int32, values ...string) (int64, error) {
-	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: p.ID, Epoch: p.Epoch, BaseSequence: sequence}})
+func Send(
+	ctx context.Context, cl *kgo.Client, topic string, p Producer, sequence int32, values ...string,
+) (int64, error) {
+	b := record.NewBuilder(record.BuilderOptions{
+		Producer: &record.Producer{ID: p.ID, Epoch: p.Epoch, BaseSequence: sequence},
+	})
 	for i, v := range values {
-		if err := b.Append(time.Now().UnixMilli(), fmt.Appendf(nil, "%d", sequence+int32(i)), []byte(v), nil); err != nil {
+		if err := b.Append(time.Now().UnixMilli(), fmt.Appendf(nil, "%d", sequence+int32(i)), []byte(v),
+			nil); err != nil {
 			return -1, err
 		}
 	}
@@ -77,13 +82,16 @@ func Send(ctx context.Context, cl *kgo.Client, topic string, p Producer, sequenc
 
 // Workload populates a new node and returns the state of its idempotent producer.
 func Workload(ctx context.Context, addr string) (Producer, error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		return Producer{}, err
 	}
 	defer cl.Close()
 	w := workload{addr, cl, kadm.NewClient(cl)}
-	for _, step := range []func(context.Context) error{w.topics, w.codecs, w.rolled, w.compacted, w.transactions, w.groups, w.settings, w.gone} {
+	for _, step := range []func(context.Context) error{
+		w.topics, w.codecs, w.rolled, w.compacted, w.transactions, w.groups, w.settings, w.gone,
+	} {
 		if err := step(ctx); err != nil {
 			return Producer{}, err
 		}
@@ -105,8 +113,13 @@ func (w workload) topics(ctx context.Context) error {
 		configs    map[string]string
 	}{
 		{"codecs", 2, nil}, {"rolled", 1, map[string]string{"segment.ms": "3600000", "index.interval.bytes": "200"}},
-		{"compacted", 1, map[string]string{"cleanup.policy": "compact", "segment.ms": "3600000", "min.cleanable.dirty.ratio": "0.01"}},
-		{"transactions", 1, nil}, {"idempotent", 1, map[string]string{"max.message.bytes": "100000"}}, {"gone", 1, nil}, {"empty", 3, nil},
+		{
+			"compacted", 1, map[string]string{
+				"cleanup.policy": "compact", "segment.ms": "3600000", "min.cleanable.dirty.ratio": "0.01",
+			},
+		},
+		{"transactions", 1, nil}, {"idempotent", 1, map[string]string{"max.message.bytes": "100000"}}, {"gone", 1, nil},
+		{"empty", 3, nil},
 	} {
 		configs := map[string]*string{"retention.ms": &forever}
 		for name, value := range t.configs {
@@ -121,15 +134,23 @@ func (w workload) topics(ctx context.Context) error {
 
 var first = time.UnixMilli(1_780_000_000_000)
 
-func (w workload) write(ctx context.Context, topic string, partition int32, codec kgo.CompressionCodec, at time.Time, keyed bool, values ...string) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(w.addr), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(codec), kgo.UnknownTopicRetries(-1))
+func (w workload) write(
+	ctx context.Context, topic string, partition int32, codec kgo.CompressionCodec, at time.Time, keyed bool,
+	values ...string,
+) error {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(w.addr), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(codec), kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
 	var records []*kgo.Record
 	for i, v := range values {
-		r := &kgo.Record{Topic: topic, Partition: partition, Value: []byte(v), Timestamp: at.Add(time.Duration(i) * time.Millisecond), Headers: []kgo.RecordHeader{{Key: "n", Value: fmt.Append(nil, i)}}}
+		r := &kgo.Record{
+			Topic: topic, Partition: partition, Value: []byte(v),
+			Timestamp: at.Add(time.Duration(i) * time.Millisecond),
+			Headers:   []kgo.RecordHeader{{Key: "n", Value: fmt.Append(nil, i)}},
+		}
 		if keyed {
 			r.Key = fmt.Appendf(nil, "key-%d", i)
 		}
@@ -145,9 +166,13 @@ func (w workload) write(ctx context.Context, topic string, partition int32, code
 }
 
 func (w workload) codecs(ctx context.Context) error {
-	for i, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+	for i, codec := range []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	} {
 		for p := range int32(2) {
-			if err := w.write(ctx, "codecs", p, codec, first.Add(time.Duration(i)*time.Minute), true, "one one one one one one", "two two two two two two", "", "three three three three"); err != nil {
+			if err := w.write(ctx, "codecs", p, codec, first.Add(time.Duration(i)*time.Minute), true,
+				"one one one one one one", "two two two two two two", "", "three three three three"); err != nil {
 				return err
 			}
 		}
@@ -158,7 +183,8 @@ func (w workload) codecs(ctx context.Context) error {
 // rolled writes four segments and deletes the records below offset 5.
 func (w workload) rolled(ctx context.Context) error {
 	for i := range 8 {
-		if err := w.write(ctx, "rolled", 0, kgo.NoCompression(), first.Add(time.Duration(i/2)*2*time.Hour), true, "a", "b", "c"); err != nil {
+		if err := w.write(ctx, "rolled", 0, kgo.NoCompression(), first.Add(time.Duration(i/2)*2*time.Hour), true, "a",
+			"b", "c"); err != nil {
 			return err
 		}
 	}
@@ -171,7 +197,8 @@ func (w workload) rolled(ctx context.Context) error {
 // compacted writes the same keys four times, each round in its own segment.
 func (w workload) compacted(ctx context.Context) error {
 	for i := range 4 {
-		if err := w.write(ctx, "compacted", 0, kgo.NoCompression(), first.Add(time.Duration(i)*2*time.Hour), true, fmt.Sprintf("round %d", i), "", fmt.Sprintf("again %d", i)); err != nil {
+		if err := w.write(ctx, "compacted", 0, kgo.NoCompression(), first.Add(time.Duration(i)*2*time.Hour), true,
+			fmt.Sprintf("round %d", i), "", fmt.Sprintf("again %d", i)); err != nil {
 			return err
 		}
 	}
@@ -190,7 +217,9 @@ func (w workload) transactions(ctx context.Context) error {
 			return err
 		}
 		for j := range 3 {
-			if err := cl.ProduceSync(ctx, &kgo.Record{Topic: "transactions", Value: fmt.Appendf(nil, "transaction %d record %d", i, j)}).FirstErr(); err != nil {
+			if err := cl.ProduceSync(ctx, &kgo.Record{
+				Topic: "transactions", Value: fmt.Appendf(nil, "transaction %d record %d", i, j),
+			}).FirstErr(); err != nil {
 				return fmt.Errorf("transaction %d: %w", i, err)
 			}
 		}
@@ -203,7 +232,10 @@ func (w workload) transactions(ctx context.Context) error {
 
 func (w workload) groups(ctx context.Context) error {
 	for _, group := range []string{Classic, Static} {
-		opts := []kgo.Opt{kgo.SeedBrokers(w.addr), kgo.ConsumerGroup(group), kgo.ConsumeTopics("codecs"), kgo.DisableAutoCommit(), kgo.SessionTimeout(5 * time.Minute)}
+		opts := []kgo.Opt{
+			kgo.SeedBrokers(w.addr), kgo.ConsumerGroup(group), kgo.ConsumeTopics("codecs"), kgo.DisableAutoCommit(),
+			kgo.SessionTimeout(5 * time.Minute),
+		}
 		if group == Static {
 			opts = append(opts, kgo.InstanceID("instance-1"))
 		}
@@ -255,7 +287,9 @@ func (w workload) groups(ctx context.Context) error {
 }
 
 // JoinConsumerGroup joins a KIP-848 group with a single heartbeat.
-func JoinConsumerGroup(ctx context.Context, cl *kgo.Client, group, topic string) (member string, epoch int32, err error) {
+func JoinConsumerGroup(
+	ctx context.Context, cl *kgo.Client, group, topic string,
+) (member string, epoch int32, err error) {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.MemberEpoch, req.RebalanceTimeoutMillis = group, "member-of-"+group, 0, 60_000
 	req.SubscribedTopicNames, req.Topics = []string{topic}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
@@ -283,19 +317,24 @@ func LeaveConsumerGroup(ctx context.Context, cl *kgo.Client, group, member strin
 // settings creates dynamic configs, a quota, a SCRAM credential and an ACL.
 func (w workload) settings(ctx context.Context) error {
 	alter := func(name, value string, broker ...int32) error {
-		resp, err := w.admin.AlterBrokerConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &value}}, broker...)
+		resp, err := w.admin.AlterBrokerConfigs(ctx,
+			[]kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &value}}, broker...)
 		for _, r := range resp {
 			err = errors.Join(err, r.Err)
 		}
 		return err
 	}
-	acl := kadm.NewACLs().Allow("User:alice").AllowHosts("*").Topics("codecs").ResourcePatternType(kadm.ACLPatternPrefixed).Operations(kadm.OpRead)
+	acl := kadm.NewACLs().Allow("User:alice").AllowHosts("*").Topics("codecs").ResourcePatternType(
+		kadm.ACLPatternPrefixed).Operations(kadm.OpRead)
 	alice, rate := "alice", 1048576.0
 	_, err1 := w.admin.AlterClientQuotas(ctx, []kadm.AlterClientQuotaEntry{{
-		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &alice}}, Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: rate}},
+		Entity: kadm.ClientQuotaEntity{{Type: "user", Name: &alice}},
+		Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: rate}},
 	}})
 	_, err2 := w.admin.CreateACLs(ctx, acl)
-	_, err3 := w.admin.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: "alice", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "alice-secret"}})
+	_, err3 := w.admin.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{
+		{User: "alice", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "alice-secret"},
+	})
 	return errors.Join(alter("message.max.bytes", "1100000"), alter("log.cleaner.threads", "2", 1), err1, err2, err3)
 }
 

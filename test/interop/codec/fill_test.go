@@ -112,7 +112,10 @@ func (r *filler) fill(v reflect.Value, depth int) {
 		v.SetUint([]uint64{0, 1, math.MaxUint16, r.Uint64() & math.MaxUint16}[r.IntN(4)])
 	default:
 		bits := v.Type().Bits()
-		v.SetInt([]int64{math.MinInt64 >> (64 - bits), math.MaxInt64 >> (64 - bits), 0, -1, r.Int64N(100), int64(r.Uint64()) >> (64 - bits)}[r.IntN(6)])
+		v.SetInt([]int64{
+			math.MinInt64 >> (64 - bits), math.MaxInt64 >> (64 - bits), 0, -1, r.Int64N(100),
+			int64(r.Uint64()) >> (64 - bits),
+		}[r.IntN(6)])
 	}
 }
 

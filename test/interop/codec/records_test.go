@@ -21,9 +21,12 @@ const recordsEach = 30
 
 // metadataRecords lists every metadata record type. TestMetadataRecords checks that it is complete.
 var metadataRecords = []metadata.Record{
-	&metadata.RegisterBrokerRecord{}, &metadata.UnregisterBrokerRecord{}, &metadata.TopicRecord{}, &metadata.PartitionRecord{},
-	&metadata.ConfigRecord{}, &metadata.PartitionChangeRecord{}, &metadata.FenceBrokerRecord{}, &metadata.UnfenceBrokerRecord{},
-	&metadata.RemoveTopicRecord{}, &metadata.DelegationTokenRecord{}, &metadata.UserScramCredentialRecord{}, &metadata.FeatureLevelRecord{},
+	&metadata.RegisterBrokerRecord{}, &metadata.UnregisterBrokerRecord{}, &metadata.TopicRecord{},
+	&metadata.PartitionRecord{},
+	&metadata.ConfigRecord{}, &metadata.PartitionChangeRecord{}, &metadata.FenceBrokerRecord{},
+	&metadata.UnfenceBrokerRecord{},
+	&metadata.RemoveTopicRecord{}, &metadata.DelegationTokenRecord{}, &metadata.UserScramCredentialRecord{},
+	&metadata.FeatureLevelRecord{},
 	&metadata.ClientQuotaRecord{}, &metadata.ProducerIDsRecord{}, &metadata.BrokerRegistrationChangeRecord{},
 	&metadata.AccessControlEntryRecord{}, &metadata.RemoveAccessControlEntryRecord{}, &metadata.NoOpRecord{},
 	&metadata.ZkMigrationStateRecord{}, &metadata.RemoveUserScramCredentialRecord{}, &metadata.BeginTransactionRecord{},
@@ -60,10 +63,14 @@ func (r *recordRun) add(k *recordKind, class string, version int16, record func(
 	for i := range recordsEach {
 		seed := int64(len(r.questions))
 		f := &filler{rand.New(rand.NewPCG(uint64(seed), 2)), version, i%2 == 1}
-		r.questions = append(r.questions, query{kind: kindClass, class: class, version: version, seed: seed, unknownTags: f.unknownTags})
+		r.questions = append(r.questions, query{
+			kind: kindClass, class: class, version: version, seed: seed, unknownTags: f.unknownTags,
+		})
 		r.kinds = append(r.kinds, k)
 		if b := record(f); b != nil {
-			r.questions = append(r.questions, query{kind: kindClass, class: class, version: version, bytes: b, unknownTags: f.unknownTags})
+			r.questions = append(r.questions, query{
+				kind: kindClass, class: class, version: version, bytes: b, unknownTags: f.unknownTags,
+			})
 			r.kinds = append(r.kinds, k)
 		}
 	}

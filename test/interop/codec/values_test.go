@@ -136,7 +136,8 @@ func compareStruct(v reflect.Value, object map[string]any, path string) error {
 		if unknownAt(v.Type(), f.Name) {
 			plain.Elem().Field(i).SetInt(-1)
 		}
-		if field := v.Field(i); !field.IsZero() && !reflect.DeepEqual(field.Interface(), plain.Elem().Field(i).Interface()) &&
+		if field := v.Field(i); !field.IsZero() &&
+			!reflect.DeepEqual(field.Interface(), plain.Elem().Field(i).Interface()) &&
 			!(field.Kind() == reflect.Slice && field.Len() == 0) {
 			return fmt.Errorf("%s.%s of %s is %v, Kafka does not show it", path, f.Name, v.Type(), field)
 		}

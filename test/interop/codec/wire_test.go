@@ -55,7 +55,8 @@ func TestB009_fetch_responses_in_every_version(t *testing.T) {
 		return p
 	}
 	failed := partition(1, []byte{})
-	failed.ErrorCode, failed.HighWatermark, failed.LastStableOffset, failed.LogStartOffset = kerr.OffsetOutOfRange.Code, -1, -1, -1
+	failed.ErrorCode, failed.HighWatermark, failed.LastStableOffset, failed.LogStartOffset =
+		kerr.OffsetOutOfRange.Code, -1, -1, -1
 	aborted := partition(0, batch)
 	for i := range int64(3) {
 		a := kmsg.NewFetchResponseTopicPartitionAbortedTransaction()
@@ -65,7 +66,9 @@ func TestB009_fetch_responses_in_every_version(t *testing.T) {
 	var questions []query
 	api, _ := wire.Lookup(wire.KeyFetch)
 	for version := api.Min; version <= api.Max; version++ {
-		for _, partitions := range [][]kmsg.FetchResponseTopicPartition{{partition(0, []byte{})}, {partition(0, batch)}, {partition(0, batch), failed}, {aborted}} {
+		for _, partitions := range [][]kmsg.FetchResponseTopicPartition{
+			{partition(0, []byte{})}, {partition(0, batch)}, {partition(0, batch), failed}, {aborted},
+		} {
 			f := &kmsg.FetchResponse{Version: version, ThrottleMillis: 5, SessionID: 77}
 			f.Topics = []kmsg.FetchResponseTopic{{Topic: "t", TopicID: [16]byte{1}, Partitions: partitions}}
 			frame, err := fetchResponse(f, 42, true)
@@ -120,7 +123,10 @@ func (c *run) plan(api wire.API, version int16) {
 		r := &filler{rand.New(rand.NewPCG(uint64(seed), 1)), version, i%2 == 1}
 		for _, kind := range []byte{kindRequest, kindResponse} {
 			c.questions = append(c.questions,
-				query{kind: kind, key: api.Key, version: version, bytes: r.frame(kind, api, version), unknownTags: r.unknownTags},
+				query{
+					kind: kind, key: api.Key, version: version, bytes: r.frame(kind, api, version),
+					unknownTags: r.unknownTags,
+				},
 				query{kind: kind, key: api.Key, version: version, seed: seed, unknownTags: i%2 == 1})
 		}
 	}
@@ -136,7 +142,8 @@ func (r *filler) frame(kind byte, api wire.API, version int16) []byte {
 		if r.IntN(3) > 0 {
 			clientID = &fillStrings[r.IntN(len(fillStrings))]
 		}
-		return req.AppendTo(wire.AppendRequestHeader(nil, api.Key, version, int32(r.Uint32()), clientID, api.Flexible(version)))
+		return req.AppendTo(wire.AppendRequestHeader(nil, api.Key, version, int32(r.Uint32()), clientID,
+			api.Flexible(version)))
 	}
 	resp := kmsg.ResponseForKey(api.Key)
 	resp.SetVersion(version)
@@ -179,7 +186,8 @@ func firstDifference(a, b []byte) string {
 		at++
 	}
 	from := max(0, at-8)
-	return fmt.Sprintf(": %d bytes and %d, from byte %d on %x and %x", len(a), len(b), at, a[from:min(len(a), at+24)], b[from:min(len(b), at+24)])
+	return fmt.Sprintf(": %d bytes and %d, from byte %d on %x and %x", len(a), len(b), at, a[from:min(len(a), at+24)],
+		b[from:min(len(b), at+24)])
 }
 
 func (c *run) request(in *row, q query, r reading) error {
@@ -195,7 +203,10 @@ func (c *run) request(in *row, q query, r reading) error {
 	if err := json.Unmarshal(r.json.Header, &header); err != nil {
 		return err
 	}
-	if got := (wire.RequestHeader{Key: header.RequestAPIKey, Version: header.RequestAPIVersion, CorrelationID: header.CorrelationID, ClientID: header.ClientID}); got != h {
+	if got := (wire.RequestHeader{
+		Key: header.RequestAPIKey, Version: header.RequestAPIVersion, CorrelationID: header.CorrelationID,
+		ClientID: header.ClientID,
+	}); got != h {
 		return fmt.Errorf("header %+v, Kafka says %+v", h, got)
 	}
 	req := kmsg.RequestForKey(q.key)
@@ -270,7 +281,8 @@ func (c *run) response(in *row, q query, r reading) error {
 				return err
 			}
 			if !bytes.Equal(have, r.bytes) {
-				return fmt.Errorf("encoder of ours writes other bytes, records from a file: %v%s", fromFile, firstDifference(r.bytes, have))
+				return fmt.Errorf("encoder of ours writes other bytes, records from a file: %v%s", fromFile,
+					firstDifference(r.bytes, have))
 			}
 		}
 	}
@@ -279,13 +291,19 @@ func (c *run) response(in *row, q query, r reading) error {
 
 // fetchResponse encodes f with Stele's encoder, taking the records from memory or a file.
 func fetchResponse(f *kmsg.FetchResponse, correlationID int32, fromFile bool) ([]byte, error) {
-	out := wire.FetchResponse{Version: f.Version, ThrottleMillis: f.ThrottleMillis, ErrorCode: f.ErrorCode, SessionID: f.SessionID, Brokers: f.Brokers}
+	out := wire.FetchResponse{
+		Version: f.Version, ThrottleMillis: f.ThrottleMillis, ErrorCode: f.ErrorCode, SessionID: f.SessionID,
+		Brokers: f.Brokers,
+	}
 	for _, t := range f.Topics {
 		topic := wire.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for _, p := range t.Partitions {
 			part := wire.FetchResponsePartition{FetchResponseTopicPartition: p}
 			if fromFile && len(p.RecordBatches) > 0 {
-				part.Range = wire.FileRange{File: recordFile{bytes.NewReader(append([]byte("before"), p.RecordBatches...))}, Position: 6, Length: len(p.RecordBatches)}
+				part.Range = wire.FileRange{
+					File: recordFile{bytes.NewReader(append([]byte("before"), p.RecordBatches...))}, Position: 6,
+					Length: len(p.RecordBatches),
+				}
 				part.RecordBatches = nil
 			}
 			topic.Partitions = append(topic.Partitions, part)
@@ -309,7 +327,8 @@ func fetchResponse(f *kmsg.FetchResponse, correlationID int32, fromFile bool) ([
 		}
 		frame = append(frame, part...)
 	}
-	if size, err := wire.ParseFrameSize(frame, math.MaxInt32); err != nil || size != len(frame)-wire.FrameSizeBytes || segments.Total != len(frame) {
+	if size, err := wire.ParseFrameSize(frame, math.MaxInt32); err != nil || size != len(frame)-wire.FrameSizeBytes ||
+		segments.Total != len(frame) {
 		return nil, fmt.Errorf("frame of %d bytes says %d, total %d: %w", len(frame), size, segments.Total, err)
 	}
 	return frame[wire.FrameSizeBytes:], nil
@@ -322,9 +341,11 @@ func (recordFile) OSFile() (*os.File, bool) { return nil, false }
 func (c *run) table() string {
 	var s strings.Builder
 	line := func(name, key string, r row) {
-		fmt.Fprintf(&s, "%-38s %4s %8d %9d %9d %9d %9d %9d %7d\n", name, key, r.versions, r.requests, r.answers, r.byKafka, r.byStele, r.ours, r.failed)
+		fmt.Fprintf(&s, "%-38s %4s %8d %9d %9d %9d %9d %9d %7d\n", name, key, r.versions, r.requests, r.answers,
+			r.byKafka, r.byStele, r.ours, r.failed)
 	}
-	fmt.Fprintf(&s, "\n%-38s %4s %8s %9s %9s %9s %9s %9s %7s\n", "API", "key", "versions", "requests", "answers", "by Kafka", "by Stele", "own codec", "failed")
+	fmt.Fprintf(&s, "\n%-38s %4s %8s %9s %9s %9s %9s %9s %7s\n", "API", "key", "versions", "requests", "answers",
+		"by Kafka", "by Stele", "own codec", "failed")
 	var all row
 	for _, r := range c.rows {
 		line(r.api.Name, strconv.Itoa(int(r.api.Key)), *r)

@@ -57,7 +57,9 @@ func (segmentio) produce(r request) error {
 }
 
 func fromSegmentio(m kafka.Message) record {
-	r := record{Partition: int32(m.Partition), Offset: m.Offset, Timestamp: m.Time.UnixMilli(), Key: m.Key, Value: m.Value}
+	r := record{
+		Partition: int32(m.Partition), Offset: m.Offset, Timestamp: m.Time.UnixMilli(), Key: m.Key, Value: m.Value,
+	}
 	for _, h := range m.Headers {
 		r.Headers = append(r.Headers, header{h.Key, h.Value})
 	}
@@ -66,7 +68,9 @@ func fromSegmentio(m kafka.Message) record {
 
 func segmentioClient(r request) (*kafka.Client, func()) {
 	transport := &kafka.Transport{ClientID: "interop", MetadataTTL: 100 * time.Millisecond}
-	return &kafka.Client{Addr: kafka.TCP(r.Bootstrap), Timeout: limit, Transport: transport}, transport.CloseIdleConnections
+	return &kafka.Client{
+		Addr: kafka.TCP(r.Bootstrap), Timeout: limit, Transport: transport,
+	}, transport.CloseIdleConnections
 }
 
 func (segmentio) topic(ctx context.Context, cl *kafka.Client, name string) (kafka.Topic, error) {
@@ -80,7 +84,9 @@ func (segmentio) topic(ctx context.Context, cl *kafka.Client, name string) (kafk
 	return answer.Topics[0], answer.Topics[0].Error
 }
 
-func (segmentio) offset(ctx context.Context, cl *kafka.Client, topic string, o kafka.OffsetRequest) (kafka.PartitionOffsets, error) {
+func (segmentio) offset(
+	ctx context.Context, cl *kafka.Client, topic string, o kafka.OffsetRequest,
+) (kafka.PartitionOffsets, error) {
 	answer, err := cl.ListOffsets(ctx, &kafka.ListOffsetsRequest{Topics: map[string][]kafka.OffsetRequest{topic: {o}}})
 	if err != nil {
 		return kafka.PartitionOffsets{}, err
@@ -109,7 +115,10 @@ func (s segmentio) consume(r request) ([]record, error) {
 		if end.LastOffset == 0 {
 			continue
 		}
-		c := kafka.ReaderConfig{Brokers: []string{r.Bootstrap}, Topic: r.Topic, Partition: p.ID, MaxWait: 200 * time.Millisecond, MaxBytes: r.MaxBytes}
+		c := kafka.ReaderConfig{
+			Brokers: []string{r.Bootstrap}, Topic: r.Topic, Partition: p.ID, MaxWait: 200 * time.Millisecond,
+			MaxBytes: r.MaxBytes,
+		}
 		if r.Config["isolation.level"] == "read_committed" {
 			c.IsolationLevel = kafka.ReadCommitted
 		}
@@ -226,7 +235,9 @@ func (s segmentio) admin(r request) (a adminAnswer, err error) {
 		return a, answer.Errors[q.Topic]
 	case "describe-configs":
 		answer, err := cl.DescribeConfigs(ctx, &kafka.DescribeConfigsRequest{
-			Resources: []kafka.DescribeConfigRequestResource{{ResourceType: kafka.ResourceTypeTopic, ResourceName: q.Topic}}})
+			Resources: []kafka.DescribeConfigRequestResource{
+				{ResourceType: kafka.ResourceTypeTopic, ResourceName: q.Topic},
+			}})
 		if err != nil {
 			return a, err
 		}
@@ -243,7 +254,9 @@ func (s segmentio) admin(r request) (a adminAnswer, err error) {
 		for k, v := range q.Configs {
 			resource.Configs = append(resource.Configs, kafka.AlterConfigRequestConfig{Name: k, Value: v})
 		}
-		answer, err := cl.AlterConfigs(ctx, &kafka.AlterConfigsRequest{Resources: []kafka.AlterConfigRequestResource{resource}})
+		answer, err := cl.AlterConfigs(ctx, &kafka.AlterConfigsRequest{
+			Resources: []kafka.AlterConfigRequestResource{resource},
+		})
 		if err != nil {
 			return a, err
 		}
@@ -252,7 +265,9 @@ func (s segmentio) admin(r request) (a adminAnswer, err error) {
 		}
 		return a, err
 	case "incremental-configs":
-		resource := kafka.IncrementalAlterConfigsRequestResource{ResourceType: kafka.ResourceTypeTopic, ResourceName: q.Topic}
+		resource := kafka.IncrementalAlterConfigsRequestResource{
+			ResourceType: kafka.ResourceTypeTopic, ResourceName: q.Topic,
+		}
 		for k, v := range q.Configs {
 			resource.Configs = append(resource.Configs, kafka.IncrementalAlterConfigsRequestConfig{Name: k, Value: v})
 		}
@@ -288,7 +303,9 @@ func (s segmentio) admin(r request) (a adminAnswer, err error) {
 		}
 		return a, err
 	case "group-offset":
-		answer, err := cl.OffsetFetch(ctx, &kafka.OffsetFetchRequest{GroupID: q.Group, Topics: map[string][]int{q.Topic: {int(q.Partition)}}})
+		answer, err := cl.OffsetFetch(ctx, &kafka.OffsetFetchRequest{
+			GroupID: q.Group, Topics: map[string][]int{q.Topic: {int(q.Partition)}},
+		})
 		if err != nil {
 			return a, err
 		}
@@ -308,7 +325,9 @@ func (s segmentio) admin(r request) (a adminAnswer, err error) {
 		}
 		return a, err
 	case "delete-group-offset":
-		answer, err := cl.OffsetDelete(ctx, &kafka.OffsetDeleteRequest{GroupID: q.Group, Topics: map[string][]int{q.Topic: {int(q.Partition)}}})
+		answer, err := cl.OffsetDelete(ctx, &kafka.OffsetDeleteRequest{
+			GroupID: q.Group, Topics: map[string][]int{q.Topic: {int(q.Partition)}},
+		})
 		if err != nil {
 			return a, err
 		}

@@ -103,7 +103,9 @@ func (s saramaClient) produce(r request) error {
 }
 
 func fromSarama(m *sarama.ConsumerMessage) record {
-	r := record{Partition: m.Partition, Offset: m.Offset, Timestamp: m.Timestamp.UnixMilli(), Key: m.Key, Value: m.Value}
+	r := record{
+		Partition: m.Partition, Offset: m.Offset, Timestamp: m.Timestamp.UnixMilli(), Key: m.Key, Value: m.Value,
+	}
 	for _, h := range m.Headers {
 		r.Headers = append(r.Headers, header{string(h.Key), h.Value})
 	}
@@ -260,7 +262,9 @@ func (s saramaClient) admin(r request) (a adminAnswer, err error) {
 	}
 	switch q.Do {
 	case "create-topic":
-		err = adm.CreateTopic(q.Topic, &sarama.TopicDetail{NumPartitions: q.Partitions, ReplicationFactor: 1, ConfigEntries: values}, false)
+		err = adm.CreateTopic(q.Topic, &sarama.TopicDetail{
+			NumPartitions: q.Partitions, ReplicationFactor: 1, ConfigEntries: values,
+		}, false)
 	case "list-topics":
 		list, err := adm.ListTopics()
 		for name := range list {
@@ -279,7 +283,8 @@ func (s saramaClient) admin(r request) (a adminAnswer, err error) {
 	case "create-partitions":
 		err = adm.CreatePartitions(q.Topic, q.Partitions, nil, false)
 	case "describe-configs":
-		list, err := adm.DescribeConfigs([]*sarama.ConfigResource{{Type: sarama.TopicResource, Name: q.Topic}}, sarama.DescribeConfigsOptions{})
+		list, err := adm.DescribeConfigs([]*sarama.ConfigResource{{Type: sarama.TopicResource, Name: q.Topic}},
+			sarama.DescribeConfigsOptions{})
 		if err != nil {
 			return a, err
 		}
@@ -297,7 +302,9 @@ func (s saramaClient) admin(r request) (a adminAnswer, err error) {
 	case "incremental-configs":
 		changes := map[string]sarama.IncrementalAlterConfigsEntry{}
 		for k, v := range values {
-			changes[k] = sarama.IncrementalAlterConfigsEntry{Operation: sarama.IncrementalAlterConfigsOperationSet, Value: v}
+			changes[k] = sarama.IncrementalAlterConfigsEntry{
+				Operation: sarama.IncrementalAlterConfigsOperationSet, Value: v,
+			}
 		}
 		err = adm.IncrementalAlterConfig(sarama.TopicResource, q.Topic, changes, false)
 	case "list-offsets":

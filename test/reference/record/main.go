@@ -111,10 +111,14 @@ func recordAPI(ctx context.Context, dir, out string) error {
 			return err
 		}
 		for name, change := range map[string]func(*kmsg.ApiVersionsRequest){
-			"empty-name":      func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = "" },
-			"other-cluster":   func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = kmsg.StringPtr("other"), 1 },
-			"other-node":      func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = kmsg.StringPtr(clusterID), 7 },
-			"right-node":      func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = kmsg.StringPtr(clusterID), 1 },
+			"empty-name":    func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = "" },
+			"other-cluster": func(r *kmsg.ApiVersionsRequest) { r.ClusterID, r.NodeID = kmsg.StringPtr("other"), 1 },
+			"other-node": func(r *kmsg.ApiVersionsRequest) {
+				r.ClusterID, r.NodeID = kmsg.StringPtr(clusterID), 7
+			},
+			"right-node": func(r *kmsg.ApiVersionsRequest) {
+				r.ClusterID, r.NodeID = kmsg.StringPtr(clusterID), 1
+			},
 			"node-no-cluster": func(r *kmsg.ApiVersionsRequest) { r.NodeID = 1 },
 		} {
 			r := apiVersions()
@@ -201,7 +205,8 @@ func keep(out, name, addr string, req kmsg.Request, version int16) error {
 	if err != nil {
 		return err
 	}
-	return keepResponse(out, fmt.Sprintf("%s-%s-v%d", kmsg.NameForKey(req.Key()), name, version), req, version, response)
+	return keepResponse(out, fmt.Sprintf("%s-%s-v%d", kmsg.NameForKey(req.Key()), name, version), req, version,
+		response)
 }
 
 func keepResponse(out, file string, req kmsg.Request, version int16, response []byte) error {

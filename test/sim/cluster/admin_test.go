@@ -53,7 +53,9 @@ func (a *admin) moveToDirectory(ctx context.Context, node int, k *topicKind, par
 		dir = "/d2"
 	}
 	req := kmsg.NewPtrAlterReplicaLogDirsRequest()
-	req.Dirs = []kmsg.AlterReplicaLogDirsRequestDir{{Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: k.name, Partitions: []int32{partition}}}}}
+	req.Dirs = []kmsg.AlterReplicaLogDirsRequestDir{
+		{Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: k.name, Partitions: []int32{partition}}}},
+	}
 	a.w.lines.logf("node %d is to move %s-%d to %s", node, k.name, partition, dir)
 	_, _ = a.request(ctx, node, 4*time.Second, req)
 }
@@ -98,8 +100,9 @@ func (a *admin) reconfigure(ctx context.Context) {
 
 // set changes a setting of a topic, or with "" of all brokers.
 func (a *admin) set(ctx context.Context, topic, name, value string) {
-	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic,
-		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: name, Value: &value}}}
+	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic,
+		ResourceName: topic,
+		Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: name, Value: &value}}}
 	if topic == "" {
 		resource.ResourceType = kmsg.ConfigResourceTypeBroker
 	}
@@ -117,7 +120,10 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	a.w.mu.Lock()
 	for _, t := range a.w.decided.names {
 		for _, p := range t.partitions {
-			if p.leader < 0 && len(p.elr) == 0 && slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), func(id int32) bool { return a.w.decided.directoryGone(p, id) && !a.w.hosts[id-1].lost(true).IsZero() }) {
+			if p.leader < 0 && len(p.elr) == 0 &&
+				slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), func(id int32) bool {
+					return a.w.decided.directoryGone(p, id) && !a.w.hosts[id-1].lost(true).IsZero()
+				}) {
 				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
 			}
 		}
@@ -146,7 +152,8 @@ func (a *admin) reassign(ctx context.Context, k *topicKind) {
 	if err != nil {
 		return
 	}
-	if r := resp.(*kmsg.AlterPartitionAssignmentsResponse); r.ErrorCode == 0 && len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
+	if r := resp.(*kmsg.AlterPartitionAssignmentsResponse); r.ErrorCode == 0 && len(r.Topics) == 1 &&
+		len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
 		a.moved++
 		a.w.lines.logf("%s-%d is moved to %v", k.name, p.Partition, p.Replicas)
 	}
@@ -232,7 +239,8 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	if err != nil {
 		return
 	}
-	if r := resp.(*kmsg.DeleteRecordsResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
+	if r := resp.(*kmsg.DeleteRecordsResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 &&
+		r.Topics[0].Partitions[0].ErrorCode == 0 {
 		a.deleted++
 		a.w.lines.logf("records of %s are deleted up to %d", k.name, r.Topics[0].Partitions[0].LowWatermark)
 	}

@@ -76,7 +76,10 @@ func readBatches(raw []byte, ids bool, each func(*readBatch) error) error {
 		}
 		one := raw[:size]
 		raw = raw[size:]
-		b = readBatch{base: int64(be.Uint64(one)), epoch: int32(be.Uint32(one[12:])), crc: be.Uint32(one[17:]), size: size, written: time.UnixMilli(int64(be.Uint64(one[27:]))), records: b.records[:0]}
+		b = readBatch{
+			base: int64(be.Uint64(one)), epoch: int32(be.Uint32(one[12:])), crc: be.Uint32(one[17:]), size: size,
+			written: time.UnixMilli(int64(be.Uint64(one[27:]))), records: b.records[:0],
+		}
 		b.last = b.base + int64(be.Uint32(one[23:]))
 		if sum := crc32.Checksum(one[21:], castagnoli); sum != b.crc || one[16] != 2 {
 			return fmt.Errorf("batch at offset %d: checksum %08x, bytes have %08x", b.base, b.crc, sum)

@@ -154,7 +154,9 @@ func (j *checker) check(whole bool) error {
 }
 
 // read brings the mirror of a replica up to date. nil: the replica went away meanwhile.
-func (j *checker) read(l *process, p *partitionState, one *replica.Partition, whole bool) (*mirror, core.Positions, error) {
+func (j *checker) read(
+	l *process, p *partitionState, one *replica.Partition, whole bool,
+) (*mirror, core.Positions, error) {
 	key := mirrorKey{l, p}
 	m := j.mirrors[key]
 	seenBefore := m != nil && m.p == one
@@ -187,13 +189,15 @@ func (j *checker) read(l *process, p *partitionState, one *replica.Partition, wh
 		j.truncations++
 	}
 	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
-	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible && !p.uncleanBetween(m.startIn, p.leaderEpoch)
+	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible &&
+		!p.uncleanBetween(m.startIn, p.leaderEpoch)
 	if pos.LogStart != start && seenBefore { // use the replica's epoch, which may lag
 		m.startIn = m.seenIn
 	}
 	m.seenIn = one.Role().LeaderEpoch
 	if pos.LogStart < start && (len(m.entries) > 0 || empty) {
-		return nil, pos, fmt.Errorf("the log start has moved back from %d to %d, and nothing was cut", start, pos.LogStart)
+		return nil, pos, fmt.Errorf("the log start has moved back from %d to %d, and nothing was cut", start,
+			pos.LogStart)
 	}
 	if cut := slices.IndexFunc(m.entries, func(e entry) bool { return e.offset >= pos.LogStart }); cut > 0 {
 		m.entries = append(m.entries[:0], m.entries[cut:]...)
@@ -208,7 +212,9 @@ func (j *checker) read(l *process, p *partitionState, one *replica.Partition, wh
 		if len(raw) == 0 {
 			return m, pos, nil
 		}
-		if err := readBatches(raw, p.topic.kind != nil, func(b *readBatch) error { return j.take(m, p, b) }); err != nil {
+		if err := readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
+			return j.take(m, p, b)
+		}); err != nil {
 			return nil, pos, err
 		}
 	}
@@ -246,11 +252,15 @@ func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 			continue // the batch began below the log start, or is known
 		}
 		e := entry{offset: r.offset, id: r.id, crc: b.crc, epoch: b.epoch}
-		k := known{id: e.id, crc: e.crc, before: -1, beforeIn: -1, broker: m.l.h.id, brokerRun: m.l.number, begins: len(m.entries) == 0}
+		k := known{
+			id: e.id, crc: e.crc, before: -1, beforeIn: -1, broker: m.l.h.id, brokerRun: m.l.number,
+			begins: len(m.entries) == 0,
+		}
 		if n := len(m.entries); n > 0 {
 			last := m.entries[n-1]
 			if e.epoch < last.epoch {
-				return fmt.Errorf("P1: epoch %d at offset %d after epoch %d at offset %d", e.epoch, e.offset, last.epoch, last.offset)
+				return fmt.Errorf("P1: epoch %d at offset %d after epoch %d at offset %d", e.epoch, e.offset,
+					last.epoch, last.offset)
 			}
 			if last.offset+1 != e.offset {
 				return fmt.Errorf("P1: offset %d follows %d", e.offset, last.offset)
@@ -263,9 +273,12 @@ func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 		case !seen || old.begins && !k.begins && old.id == k.id && old.crc == k.crc:
 			j.truth[at] = k
 		case old.id != k.id || old.crc != k.crc:
-			return fmt.Errorf("P4: offset %d of epoch %d holds record %x (batch %08x), and record %x (batch %08x) on node %d.%d", e.offset, e.epoch, k.id, k.crc, old.id, old.crc, old.broker, old.brokerRun)
+			return fmt.Errorf(
+				"P4: offset %d of epoch %d holds record %x (batch %08x), and record %x (batch %08x) on node %d.%d",
+				e.offset, e.epoch, k.id, k.crc, old.id, old.crc, old.broker, old.brokerRun)
 		case !k.begins && !old.begins && (old.before != k.before || old.beforeIn != k.beforeIn):
-			return fmt.Errorf("P4: before offset %d of epoch %d stands offset %d of epoch %d, and offset %d of epoch %d on node %d.%d", e.offset, e.epoch, k.before, k.beforeIn, old.before, old.beforeIn, old.broker, old.brokerRun)
+			return fmt.Errorf("P4: before offset %d of epoch %d stands offset %d of epoch %d, and offset %d of epoch %d on node %d.%d",
+				e.offset, e.epoch, k.before, k.beforeIn, old.before, old.beforeIn, old.broker, old.brokerRun)
 		}
 		m.entries = append(m.entries, e)
 	}
@@ -303,11 +316,13 @@ func (j *checker) leads(m *mirror, p *partitionState, role *core.Role, hw int64)
 		}
 		before := one.Role()
 		end := one.Positions().End
-		if before.Kind != core.RoleFollower || before.LeaderEpoch != role.LeaderEpoch || one.Role() != before || !slices.Contains(before.ISR, id) {
+		if before.Kind != core.RoleFollower || before.LeaderEpoch != role.LeaderEpoch || one.Role() != before ||
+			!slices.Contains(before.ISR, id) {
 			continue
 		}
 		if end < hw {
-			return fmt.Errorf("P6: high watermark %d, and the log of broker %d, in sync by %v, ends at %d", hw, id, p.isr, end)
+			return fmt.Errorf("P6: high watermark %d, and the log of broker %d, in sync by %v, ends at %d", hw, id,
+				p.isr, end)
 		}
 	}
 	return nil
@@ -344,5 +359,7 @@ func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw
 	if ok {
 		found = fmt.Sprintf("record %x of epoch %d", e.id, e.epoch)
 	}
-	return fmt.Errorf("P5: offset %d holds %s where record %x was %s in epoch %d; log start %d, end %d, unclean elections %v", v.offset, found, v.id, v.what, v.low, m.start, m.end(), p.uncleanIn)
+	return fmt.Errorf(
+		"P5: offset %d holds %s where record %x was %s in epoch %d; log start %d, end %d, unclean elections %v",
+		v.offset, found, v.id, v.what, v.low, m.start, m.end(), p.uncleanIn)
 }

@@ -38,7 +38,10 @@ type knownPartition struct {
 }
 
 func (w *world) newClient(name string, number uint64) *client {
-	return &client{w: w, name: name, rng: rand.New(rand.NewPCG(w.seed, 0xc11e<<16|number)), net: w.net.Attach(clientHost), conns: map[int]*wire.Conn{}, stale: true}
+	return &client{
+		w: w, name: name, rng: rand.New(rand.NewPCG(w.seed, 0xc11e<<16|number)), net: w.net.Attach(clientHost),
+		conns: map[int]*wire.Conn{}, stale: true,
+	}
 }
 
 func (c *client) close() {
@@ -60,7 +63,9 @@ func (c *client) rest(ctx context.Context, d time.Duration) bool {
 }
 
 // request sends req to a node and waits for the response.
-func (c *client) request(ctx context.Context, node int, timeout time.Duration, req kmsg.Request) (kmsg.Response, error) {
+func (c *client) request(
+	ctx context.Context, node int, timeout time.Duration, req kmsg.Request,
+) (kmsg.Response, error) {
 	c.w.ops.Add(1)
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -75,7 +80,8 @@ func (c *client) request(ctx context.Context, node int, timeout time.Duration, r
 	}
 	if conn == nil {
 		var err error
-		if conn, err = wire.Dial(limited, c.net.Dial, fmt.Sprintf("n%d:9092", node), wire.DialOptions{ClientID: c.name}); err != nil {
+		if conn, err = wire.Dial(limited, c.net.Dial, fmt.Sprintf("n%d:9092", node),
+			wire.DialOptions{ClientID: c.name}); err != nil {
 			return nil, err
 		}
 		c.conns[node] = conn
@@ -119,7 +125,8 @@ func (c *client) refresh(ctx context.Context) error {
 				continue
 			}
 			is := knownPartition{int(p.Leader), p.LeaderEpoch}
-			if before != nil && before.id == k.id && int(p.Partition) < len(before.partitions) && before.partitions[p.Partition].epoch > is.epoch {
+			if before != nil && before.id == k.id && int(p.Partition) < len(before.partitions) &&
+				before.partitions[p.Partition].epoch > is.epoch {
 				is = before.partitions[p.Partition] // stale response
 			}
 			k.partitions[p.Partition] = is
@@ -246,14 +253,18 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		case errors.Is(err, kerr.DuplicateSequenceNumber):
 			p.next[partition] += int32(len(ids))
 			return
-		case errors.Is(err, kerr.NotLeaderForPartition), errors.Is(err, kerr.UnknownTopicOrPartition), errors.Is(err, kerr.UnknownTopicID),
-			errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.KafkaStorageError), errors.Is(err, kerr.LeaderNotAvailable):
+		case errors.Is(err, kerr.NotLeaderForPartition), errors.Is(err, kerr.UnknownTopicOrPartition),
+			errors.Is(err, kerr.UnknownTopicID),
+			errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.KafkaStorageError),
+			errors.Is(err, kerr.LeaderNotAvailable):
 			p.stale = true
-		case errors.Is(err, kerr.OutOfOrderSequenceNumber), errors.Is(err, kerr.UnknownProducerID), errors.Is(err, kerr.InvalidProducerEpoch):
+		case errors.Is(err, kerr.OutOfOrderSequenceNumber), errors.Is(err, kerr.UnknownProducerID),
+			errors.Is(err, kerr.InvalidProducerEpoch):
 			p.w.abandon(ids)
 			p.id = -1
 			return
-		case errors.Is(err, kerr.RequestTimedOut), errors.Is(err, kerr.NotEnoughReplicas), errors.Is(err, kerr.NotEnoughReplicasAfterAppend):
+		case errors.Is(err, kerr.RequestTimedOut), errors.Is(err, kerr.NotEnoughReplicas),
+			errors.Is(err, kerr.NotEnoughReplicasAfterAppend):
 		default:
 			p.w.fail(fmt.Errorf("%s: produce to %s-%d: %w", p.name, p.kind.name, partition, err))
 			return
@@ -323,7 +334,8 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 500, 1, 1<<20, -1
 	rp := kmsg.NewFetchRequestTopicPartition()
-	rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset, rp.LastFetchedEpoch, rp.PartitionMaxBytes = int32(partition), from.epoch, at.offset, at.epoch, 1<<18
+	rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset, rp.LastFetchedEpoch, rp.PartitionMaxBytes =
+		int32(partition), from.epoch, at.offset, at.epoch, 1<<18
 	rt := kmsg.NewFetchRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = c.kind.name, t.id, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
@@ -364,10 +376,12 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 				return fmt.Errorf("P6: offset %d was given at high watermark %d", rec.offset, one.HighWatermark)
 			}
 			if rec.offset != at.offset && at.offset >= one.LogStartOffset {
-				return fmt.Errorf("offset %d was given, %d is due, log start %d", rec.offset, at.offset, one.LogStartOffset)
+				return fmt.Errorf("offset %d was given, %d is due, log start %d", rec.offset, at.offset,
+					one.LogStartOffset)
 			}
 			if b.epoch > from.epoch {
-				return fmt.Errorf("offset %d has epoch %d, and epoch %d was asked for: a fenced epoch was answered", rec.offset, b.epoch, from.epoch)
+				return fmt.Errorf("offset %d has epoch %d, and epoch %d was asked for: a fenced epoch was answered",
+					rec.offset, b.epoch, from.epoch)
 			}
 			if b.epoch < at.epoch {
 				return fmt.Errorf("P1: offset %d has epoch %d, the one before %d", rec.offset, b.epoch, at.epoch)
@@ -375,12 +389,16 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 			at.offset, at.epoch = rec.offset+1, b.epoch
 			c.read++
 			c.w.shown.Add(1)
-			c.w.promise(t.id, int32(partition), evidence{offset: rec.offset, id: rec.id, low: from.epoch, high: from.epoch, what: "shown to a consumer", judgedIn: -1, isr: isr, at: b.written})
+			c.w.promise(t.id, int32(partition), evidence{
+				offset: rec.offset, id: rec.id, low: from.epoch, high: from.epoch, what: "shown to a consumer",
+				judgedIn: -1, isr: isr, at: b.written,
+			})
 		}
 		return nil
 	})
 	if err != nil {
-		c.w.fail(fmt.Errorf("%s reads %s-%d from node %d in epoch %d: %w", c.name, c.kind.name, partition, from.leader, from.epoch, err))
+		c.w.fail(fmt.Errorf("%s reads %s-%d from node %d in epoch %d: %w", c.name, c.kind.name, partition, from.leader,
+			from.epoch, err))
 	}
 }
 
@@ -391,7 +409,9 @@ func (c *consumer) reset(ctx context.Context, from knownPartition, partition int
 	}
 }
 
-func (c *consumer) listOffset(ctx context.Context, from knownPartition, partition int, timestamp int64) (offset int64, ok bool) {
+func (c *consumer) listOffset(
+	ctx context.Context, from knownPartition, partition int, timestamp int64,
+) (offset int64, ok bool) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	rp := kmsg.NewListOffsetsRequestTopicPartition()

@@ -40,13 +40,18 @@ func TestClusterSim(t *testing.T) {
 			if w.err != nil {
 				file := filepath.Join(os.TempDir(), fmt.Sprintf("cluster-sim-%d.log", seed))
 				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)
-				t.Fatalf("seed %d: %v\nlog lines are in %s\nagain: SEED=%d SEEDS=1 go test ./test/sim/cluster -run TestClusterSim", seed, w.err, file, seed)
+				t.Fatalf("seed %d: %v\nlog lines are in %s\nagain: SEED=%d SEEDS=1 go test ./test/sim/cluster -run TestClusterSim",
+					seed, w.err, file, seed)
 			}
 			moved := w.decided.elections + w.decided.isrChanges + w.checker.truncations + w.crashes
 			t.Logf("seed %d: %d operations, %d acknowledged, %d shown, %d commits (%d read back), %d elections (%d unclean), %d ISR changes, %d truncations seen, %d crashes, %d ended by themselves, %d unplaced, %d producers again, %d lost by unclean elections, %d by power",
-				seed, w.ops.Load(), w.acked.Load(), w.shown.Load(), w.committed.Load(), w.checkedCommits.Load(), w.decided.elections, w.decided.unclean, w.decided.isrChanges, w.checker.truncations, w.crashes, w.endedByItself.Load(), w.unplaced.Load(), w.restartedProducers.Load(), w.checker.lost, w.checker.lostByPower)
+				seed, w.ops.Load(), w.acked.Load(), w.shown.Load(), w.committed.Load(), w.checkedCommits.Load(),
+				w.decided.elections, w.decided.unclean, w.decided.isrChanges, w.checker.truncations, w.crashes,
+				w.endedByItself.Load(), w.unplaced.Load(), w.restartedProducers.Load(), w.checker.lost,
+				w.checker.lostByPower)
 			if moved < 200 || w.ops.Load() < 5000 {
-				t.Errorf("seed %d: only %d elections, truncations, ISR changes and crashes, %d operations", seed, moved, w.ops.Load())
+				t.Errorf("seed %d: only %d elections, truncations, ISR changes and crashes, %d operations", seed, moved,
+					w.ops.Load())
 			}
 			total.elections += w.decided.elections
 			total.unclean += w.decided.unclean

@@ -117,7 +117,8 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 		return
 	}
 	r := resp.(*kmsg.OffsetFetchResponse)
-	if len(r.Groups) != 1 || r.Groups[0].ErrorCode != 0 || len(r.Groups[0].Topics) != 1 || len(r.Groups[0].Topics[0].Partitions) != 1 {
+	if len(r.Groups) != 1 || r.Groups[0].ErrorCode != 0 || len(r.Groups[0].Topics) != 1 ||
+		len(r.Groups[0].Topics[0].Partitions) != 1 {
 		c.coord = 0
 		return
 	}
@@ -138,7 +139,8 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 			return
 		}
 	}
-	if c.w.uncleanOffsets() != s.unclean || !c.w.coordinates(c.coord) || c.w.topicGone(id) || c.w.offsetsLost(&s.there) {
+	if c.w.uncleanOffsets() != s.unclean || !c.w.coordinates(c.coord) || c.w.topicGone(id) ||
+		c.w.offsetsLost(&s.there) {
 		if c.w.coordinates(c.coord) {
 			s.last = nil // the commit may be legitimately lost
 		}

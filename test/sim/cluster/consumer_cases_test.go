@@ -361,7 +361,8 @@ func TestConsumerPausedOrFailedPartitionDoesNotBlockOthers(t *testing.T) {
 		c := f.openAssigned(stele.Options{FetchMaxBytes: 1, Reset: stele.ResetNone})
 		time.Sleep(time.Second)
 		c.Pause(firstPartition)
-		healthy, failed := stele.TopicPartition{Topic: "t", Partition: 1}, stele.TopicPartition{Topic: "t", Partition: 2}
+		healthy, failed := stele.TopicPartition{Topic: "t", Partition: 1},
+			stele.TopicPartition{Topic: "t", Partition: 2}
 		f.must(c.Assign(firstPartition, healthy))
 		f.must(c.SeekToBeginning(healthy))
 		f.expect(c, 0, 3)
@@ -428,7 +429,9 @@ func TestConsumerShortPollDeadlineDoesNotCancelTheRevocationCommit(t *testing.T)
 	withFixture(t, 1, func(f *fixture) {
 		f.create("t", 1)
 		f.write("t", 0, 5)
-		o := stele.Options{GroupID: "g", Topics: []string{"t"}, Reset: stele.ResetEarliest, AutoCommitInterval: time.Hour}
+		o := stele.Options{
+			GroupID: "g", Topics: []string{"t"}, Reset: stele.ResetEarliest, AutoCommitInterval: time.Hour,
+		}
 		c := f.open(o)
 		f.expect(c, 0, 5)
 		o.Topics = []string{"other"}

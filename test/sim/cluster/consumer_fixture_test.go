@@ -258,7 +258,8 @@ func (f *fixture) write(topic string, partition, n int) {
 func (f *fixture) deleteRecords(topic string, partition int, before int64) {
 	f.topics[topic][partition].start = max(f.topics[topic][partition].start, before)
 	req := &kmsg.DeleteRecordsRequest{TimeoutMillis: 30000, Topics: []kmsg.DeleteRecordsRequestTopic{{
-		Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: int32(partition), Offset: before}},
+		Topic:      topic,
+		Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: int32(partition), Offset: before}},
 	}}}
 	f.retry(fmt.Sprintf("delete records of %s-%d before %d", topic, partition, before), func() error {
 		t, err := f.describe(topic, 1)

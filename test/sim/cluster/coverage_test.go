@@ -98,7 +98,8 @@ func (c *coverage) followed(e replica.FollowEvent) {
 		c.hit("follow: fenced epoch (74), stopped")
 	case e.Step == core.FollowFail:
 		c.hit("follow: failure here (56, out of order), stopped as failed")
-	case errors.Is(err, core.ErrCorrupt), e.Step == core.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch newer than"):
+	case errors.Is(err, core.ErrCorrupt),
+		e.Step == core.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch newer than"):
 		c.hit("follow: corrupt records (2 87, CRC), backed off")
 	case e.Step == core.FollowBackoff && err == nil:
 		c.hit("follow: records of a later epoch than the request's left out (KAFKA-18723)")

@@ -55,7 +55,10 @@ type partitionState struct {
 func (p *partitionState) String() string { return fmt.Sprintf("%s-%d", p.topic.name, p.id) }
 
 func newDecisions(w *world) *decisions {
-	return &decisions{w: w, places: map[int]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{}, alive: map[int32]*brokerState{}}
+	return &decisions{
+		w: w, places: map[int]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{},
+		alive: map[int32]*brokerState{},
+	}
 }
 
 // follow replays new records from the most up-to-date controller.
@@ -239,7 +242,9 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 				d.unclean++
 				p.uncleanIn = append(p.uncleanIn, p.leaderEpoch+1)
 			case len(was.adding) == 0 && len(was.removing) == 0:
-				return fmt.Errorf("%s: broker %d is elected as if cleanly, and is neither in the ISR %v nor in the ELR %v", p, r.Leader, was.isr, was.elr)
+				return fmt.Errorf(
+					"%s: broker %d is elected as if cleanly, and is neither in the ISR %v nor in the ELR %v", p,
+					r.Leader, was.isr, was.elr)
 			}
 		}
 		if err := d.led(p, r.Leader, p.leaderEpoch+1, recovering); err != nil {

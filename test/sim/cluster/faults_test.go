@@ -87,7 +87,9 @@ func (w *world) crash(h *host, l *process) {
 	if !all && w.downNow() >= 2 {
 		return
 	}
-	loss := []vfs.Loss{vfs.LoseNothing, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseSome, vfs.LoseUnsynced}[w.rng.IntN(6)]
+	loss := []vfs.Loss{
+		vfs.LoseNothing, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseSome, vfs.LoseUnsynced,
+	}[w.rng.IntN(6)]
 	off := loss != vfs.LoseNothing && w.rng.IntN(2) == 0
 	if all && w.rng.IntN(2) == 0 {
 		loss = vfs.LoseNothing
@@ -205,7 +207,8 @@ func (w *world) ghost(h *host, was *process, epoch int64) {
 			t.Topic, t.TopicID, t.Partitions = q.topic, q.id, append(t.Partitions, q.partition)
 			req.Topics = append(req.Topics, t)
 			if resp, err := c.request(w.load, q.leader, 2*time.Second, req); err == nil {
-				if r := resp.(*kmsg.FetchResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
+				if r := resp.(*kmsg.FetchResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 &&
+					r.Topics[0].Partitions[0].ErrorCode == 0 {
 					w.ghostsServed.Add(1)
 				}
 			}
@@ -239,9 +242,13 @@ func (w *world) ledByOthers(h *host) (out []ghostFetch) {
 			if err != nil || slices.Contains(one.Role().ISR, int32(h.id)) {
 				continue
 			}
-			q := ghostFetch{topic: t.name, id: t.id, leader: int(p.leader), partition: kmsg.NewFetchRequestTopicPartition()}
-			q.partition.Partition, q.partition.CurrentLeaderEpoch, q.partition.LastFetchedEpoch = p.id, p.leaderEpoch, p.leaderEpoch
-			q.partition.FetchOffset, q.partition.LogStartOffset, q.partition.PartitionMaxBytes = one.Positions().End, one.Positions().LogStart, 1<<16
+			q := ghostFetch{
+				topic: t.name, id: t.id, leader: int(p.leader), partition: kmsg.NewFetchRequestTopicPartition(),
+			}
+			q.partition.Partition, q.partition.CurrentLeaderEpoch, q.partition.LastFetchedEpoch =
+				p.id, p.leaderEpoch, p.leaderEpoch
+			q.partition.FetchOffset, q.partition.LogStartOffset, q.partition.PartitionMaxBytes =
+				one.Positions().End, one.Positions().LogStart, 1<<16
 			out = append(out, q)
 		}
 	}

@@ -78,11 +78,15 @@ func (w *world) nodeConfig(id int) *config.Broker {
 		fmt.Sprintf("node.id=%d", id), "cluster.id=simulatedsimulatedsim1", "http.listen=",
 		"log.dirs=/d1,/d2", "metadata.log.dir=/meta",
 		"controller.quorum.election.timeout.ms=4000", "controller.quorum.request.timeout.ms=4000",
-		"initial.broker.registration.timeout.ms=1000000000", "broker.heartbeat.interval.ms=1500", "broker.session.timeout.ms=6000",
-		"metadata.max.idle.interval.ms=5000", "replica.lag.time.max.ms=8000", "replica.fetch.wait.max.ms=2500", "replica.socket.timeout.ms=5000",
+		"initial.broker.registration.timeout.ms=1000000000", "broker.heartbeat.interval.ms=1500",
+		"broker.session.timeout.ms=6000",
+		"metadata.max.idle.interval.ms=5000", "replica.lag.time.max.ms=8000", "replica.fetch.wait.max.ms=2500",
+		"replica.socket.timeout.ms=5000",
 		"offsets.topic.num.partitions=1", "offsets.topic.replication.factor=3", "offsets.commit.timeout.ms=3000",
-		"auto.create.topics.enable=false", "log.cleaner.enable=false", "min.insync.replicas=2", "group.initial.rebalance.delay.ms=200",
-		"group.min.session.timeout.ms=1000", "log.initial.task.delay.ms=1000", "log.dir.reserve.bytes=0", "log.segment.delete.delay.ms=1000",
+		"auto.create.topics.enable=false", "log.cleaner.enable=false", "min.insync.replicas=2",
+		"group.initial.rebalance.delay.ms=200",
+		"group.min.session.timeout.ms=1000", "log.initial.task.delay.ms=1000", "log.dir.reserve.bytes=0",
+		"log.segment.delete.delay.ms=1000",
 		"leader.imbalance.check.interval.seconds=20", "replica.high.watermark.checkpoint.interval.ms=5000",
 	}
 	var voters []string
@@ -91,7 +95,8 @@ func (w *world) nodeConfig(id int) *config.Broker {
 	}
 	set = append(set, "controller.quorum.voters="+strings.Join(voters, ","))
 	if id <= w.controllers {
-		set = append(set, "process.roles=broker,controller", fmt.Sprintf("listeners=PLAINTEXT://n%d:9092,CONTROLLER://n%d:9093", id, id))
+		set = append(set, "process.roles=broker,controller",
+			fmt.Sprintf("listeners=PLAINTEXT://n%d:9092,CONTROLLER://n%d:9093", id, id))
 	} else {
 		set = append(set, "process.roles=broker", fmt.Sprintf("listeners=PLAINTEXT://n%d:9092", id))
 	}
@@ -113,7 +118,10 @@ func (h *host) start() {
 	}
 	h.w.net.PowerOn(h.id)
 	h.lives++
-	l := &process{h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
+	l := &process{
+		h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(),
+		ended: make(chan struct{}),
+	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.fault.Watch(l.operation)
 	h.process = l
@@ -272,7 +280,10 @@ func (l *process) followed(e replica.FollowEvent) {
 			l.circles = map[*replica.Partition]int{}
 		}
 		if l.circles[e.Partition]++; l.circles[e.Partition] > 200 {
-			l.h.w.fail(fmt.Errorf("node %d, %s-%d: told %d times without end that its history differs, last at (%d, %d)", l.h.id, e.Partition.Topic(), e.Partition.ID(), l.circles[e.Partition], e.Leader.Epoch, e.Leader.Offset))
+			l.h.w.fail(
+				fmt.Errorf("node %d, %s-%d: told %d times without end that its history differs, last at (%d, %d)",
+					l.h.id, e.Partition.Topic(), e.Partition.ID(), l.circles[e.Partition], e.Leader.Epoch,
+					e.Leader.Offset))
 		}
 	}
 	l.circling.Unlock()
@@ -285,7 +296,9 @@ func (l *process) followed(e replica.FollowEvent) {
 
 // leader wraps a fetcher's leader to inject delays and errors that Stele leaders never return.
 func (l *process) leader(id int32, inner replica.Leader) replica.Leader {
-	return &badLeader{Leader: inner, l: l, rng: rand.New(rand.NewPCG(l.h.w.seed, uint64(l.h.id)<<32|uint64(l.number)<<16|uint64(id)))}
+	return &badLeader{
+		Leader: inner, l: l, rng: rand.New(rand.NewPCG(l.h.w.seed, uint64(l.h.id)<<32|uint64(l.number)<<16|uint64(id))),
+	}
 }
 
 type badLeader struct {
@@ -332,7 +345,8 @@ func (b *badLeader) blur(a *replica.Followed) {
 		if n == nil {
 			return
 		}
-		if p, err := n.Replicas().PartitionByID(a.TopicID, a.Partition); err == nil && p.Positions().HighWatermark >= a.DivergingEpoch.Offset {
+		if p, err := n.Replicas().PartitionByID(a.TopicID, a.Partition); err == nil &&
+			p.Positions().HighWatermark >= a.DivergingEpoch.Offset {
 			a.DivergingEpoch = core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 		}
 	}

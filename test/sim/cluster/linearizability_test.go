@@ -72,5 +72,6 @@ func (c call) after(rule string, epoch int32, offset int64) {
 	if epoch > c.p.leaderEpoch || c.p.uncleanBetween(min(v.low, epoch), c.p.leaderEpoch) || w.allLost(c.p, v) {
 		return
 	}
-	w.failLocked(fmt.Errorf("%s breaks %q: offset %d in epoch %d, after offset %d was %s in epoch %d", c.p, rule, offset, epoch, v.offset, v.what, v.low))
+	w.failLocked(fmt.Errorf("%s breaks %q: offset %d in epoch %d, after offset %d was %s in epoch %d", c.p, rule,
+		offset, epoch, v.offset, v.what, v.low))
 }

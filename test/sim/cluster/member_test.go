@@ -231,7 +231,8 @@ func (m *member) check(partition int32, got oneCommit) {
 		s.last = nil
 		return
 	}
-	m.w.fail(fmt.Errorf("P9: member %s of group %s in generation %d was given %+v for %s-%d, committed was %+v", m.name, m.group, m.generation, got, m.kind.name, partition, *s.last))
+	m.w.fail(fmt.Errorf("P9: member %s of group %s in generation %d was given %+v for %s-%d, committed was %+v", m.name,
+		m.group, m.generation, got, m.kind.name, partition, *s.last))
 }
 
 func (m *member) commit(ctx context.Context, partition int32) bool {

@@ -62,8 +62,9 @@ type topicKind struct {
 
 func newWorld(seed uint64, c *coverage) *world {
 	w := &world{
-		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: simnet.New(seed), lines: newLines(c), coverage: c,
-		quiet: make(chan struct{}), ordered: map[uint64]bool{}, abandoned: map[uint64]bool{},
+		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: simnet.New(seed), lines: newLines(c),
+		coverage: c,
+		quiet:    make(chan struct{}), ordered: map[uint64]bool{}, abandoned: map[uint64]bool{},
 		kinds: []*topicKind{
 			{name: "orders", partitions: 2, replicas: 3, minISR: 2},
 			{name: "events", partitions: 2, replicas: 3, minISR: 1, unclean: true},
@@ -162,7 +163,10 @@ func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32,
 		return
 	}
 	for i, id := range ids {
-		p.evidence = append(p.evidence, evidence{offset: base + int64(i), id: id, low: since, high: p.leaderEpoch, what: "acknowledged by all in sync", judgedIn: -1, isr: p.replicas, at: time.Now().Add(-time.Minute)})
+		p.evidence = append(p.evidence, evidence{
+			offset: base + int64(i), id: id, low: since, high: p.leaderEpoch, what: "acknowledged by all in sync",
+			judgedIn: -1, isr: p.replicas, at: time.Now().Add(-time.Minute),
+		})
 	}
 }
 
@@ -180,7 +184,10 @@ func (w *world) written(node int, topic kafka.UUID, partition int32, base int64,
 	_ = readBatches(raw, true, func(b *readBatch) error {
 		for _, r := range b.records {
 			if r.offset >= base && r.offset < base+int64(len(ids)) && r.id == ids[r.offset-base] {
-				found = append(found, evidence{offset: r.offset, id: r.id, low: b.epoch, high: role.LeaderEpoch, what: "acknowledged by all in sync", judgedIn: -1, isr: role.ISR, at: b.written})
+				found = append(found, evidence{
+					offset: r.offset, id: r.id, low: b.epoch, high: role.LeaderEpoch,
+					what: "acknowledged by all in sync", judgedIn: -1, isr: role.ISR, at: b.written,
+				})
 			}
 		}
 		return errEnough
@@ -422,7 +429,9 @@ func (w *world) startClients() {
 		return w.newClient(fmt.Sprintf("client-%d", number), number)
 	}
 	produce := func(kind int, acks int16, idempotent bool, pace time.Duration) {
-		p := &producer{client: client(), kind: w.kinds[kind], acks: acks, idempotent: idempotent, number: number, pace: pace}
+		p := &producer{
+			client: client(), kind: w.kinds[kind], acks: acks, idempotent: idempotent, number: number, pace: pace,
+		}
 		w.ordered[number] = idempotent
 		w.running.Go(func() { p.run(w.load) })
 	}
@@ -434,7 +443,9 @@ func (w *world) startClients() {
 	produce(2, -1, true, 600*time.Millisecond)
 	produce(3, -1, true, 900*time.Millisecond)
 	for i, k := range []int{0, 1, 2, 3} {
-		c := &consumer{client: client(), kind: w.kinds[k], group: fmt.Sprintf("group-%d", i), pace: 500 * time.Millisecond}
+		c := &consumer{
+			client: client(), kind: w.kinds[k], group: fmt.Sprintf("group-%d", i), pace: 500 * time.Millisecond,
+		}
 		w.running.Go(func() { c.run(w.load) })
 	}
 }
@@ -445,7 +456,13 @@ func (w *world) startAdmin() {
 	w.running.Go(func() { a.run(w.load) })
 	book := &groupCommits{state: map[int32]*committed{}}
 	for n := range uint64(2) {
-		m := &member{groupCommits: book, consumer: &consumer{client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members", pace: 900 * time.Millisecond}}
+		m := &member{
+			groupCommits: book,
+			consumer: &consumer{
+				client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members",
+				pace: 900 * time.Millisecond,
+			},
+		}
 		w.running.Go(func() { m.run(w.load) })
 	}
 }
@@ -500,7 +517,9 @@ func (w *world) notConverged() string {
 		}
 		for _, p := range t.partitions {
 			if p.leader < 0 || len(p.isr) != len(p.replicas) || len(p.adding) > 0 || len(p.removing) > 0 {
-				return fmt.Sprintf("%s: leader %d, in sync %v of %v, adding %v, removing %v, eligible %v, last known %v", p, p.leader, p.isr, p.replicas, p.adding, p.removing, p.elr, p.lastKnown)
+				return fmt.Sprintf(
+					"%s: leader %d, in sync %v of %v, adding %v, removing %v, eligible %v, last known %v", p, p.leader,
+					p.isr, p.replicas, p.adding, p.removing, p.elr, p.lastKnown)
 			}
 			end := int64(-1)
 			for _, id := range p.replicas {
@@ -541,7 +560,9 @@ func (w *world) checkFinal() {
 				}
 				start := max(first.start, m.start)
 				from := func(m *mirror) []entry {
-					i, _ := slices.BinarySearchFunc(m.entries, start, func(e entry, o int64) int { return int(e.offset - o) })
+					i, _ := slices.BinarySearchFunc(m.entries, start, func(e entry, o int64) int {
+						return int(e.offset - o)
+					})
 					return m.entries[i:]
 				}
 				if !slices.Equal(from(first), from(m)) {
@@ -550,8 +571,10 @@ func (w *world) checkFinal() {
 			}
 			for i := range p.evidence {
 				v := &p.evidence[i]
-				if e, ok := first.at(v.offset); (!ok || e.id != v.id) && v.offset >= first.start && !p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) {
-					w.fail(fmt.Errorf("census: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what, v.low))
+				if e, ok := first.at(v.offset); (!ok || e.id != v.id) && v.offset >= first.start &&
+					!p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) {
+					w.fail(fmt.Errorf("census: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what,
+						v.low))
 				}
 			}
 			if t.kind != nil {
@@ -561,8 +584,8 @@ func (w *world) checkFinal() {
 	}
 }
 
-// once checks that no record is there twice, and that those of an idempotent producer are in their order. A batch that a
-// producer gave up may come late.
+// once checks that no record is there twice, and that those of an idempotent producer are in their order. A batch that
+// a producer gave up may come late.
 func (w *world) once(p *partitionState, m *mirror) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -578,7 +601,8 @@ func (w *world) once(p *partitionState, m *mirror) {
 			continue
 		}
 		if e.id <= last[producer] {
-			w.failLocked(fmt.Errorf("P11: %s: record %x at offset %d comes after %x", p, e.id, e.offset, last[producer]))
+			w.failLocked(fmt.Errorf("P11: %s: record %x at offset %d comes after %x", p, e.id, e.offset,
+				last[producer]))
 			return
 		}
 		last[producer] = e.id

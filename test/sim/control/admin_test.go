@@ -60,7 +60,9 @@ func (a *admin) try(r *request, op *operation, called time.Duration, attempts in
 			a.w.history.add(a, op, r, called, a.w.now, op.result(x))
 			rest()
 		case ok && notExecuted(r, x.err) && attempts < 20:
-			a.w.after(a.w.between(10*time.Millisecond, 200*time.Millisecond), func() { a.try(r, op, called, attempts+1) })
+			a.w.after(a.w.between(10*time.Millisecond, 200*time.Millisecond), func() {
+				a.try(r, op, called, attempts+1)
+			})
 		default:
 			a.w.count("admin operations in doubt")
 			a.w.history.doubt(a, op, r, called)
@@ -146,25 +148,27 @@ func (a *admin) create(name string) *operation {
 	}
 	req.Topics = append(req.Topics, t)
 	in := &input{kind: opCreate, number: t.NumPartitions}
-	return &operation{key: name, in: in, what: "creating " + name, run: func(c *controller.Controller, at controller.At) controller.Result {
-		result := c.CreateTopics(at, req)
-		if reply, ok := result.Reply.(controller.CreateTopicsReply); ok {
-			in.id = reply.Topics[0].TopicID
-		}
-		return result
-	}, read: func(reply any) output {
-		return output{fault: faultOf(reply.(controller.CreateTopicsReply).Topics[0].Err)}
-	}}
+	return &operation{key: name, in: in, what: "creating " + name,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			result := c.CreateTopics(at, req)
+			if reply, ok := result.Reply.(controller.CreateTopicsReply); ok {
+				in.id = reply.Topics[0].TopicID
+			}
+			return result
+		}, read: func(reply any) output {
+			return output{fault: faultOf(reply.(controller.CreateTopicsReply).Topics[0].Err)}
+		}}
 }
 
 func (a *admin) remove(name string) *operation {
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TopicNames = []string{name}
-	return &operation{key: name, in: &input{kind: opDelete}, what: "deleting " + name, run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.DeleteTopics(at, req)
-	}, read: func(reply any) output {
-		return output{fault: faultOf(reply.(controller.DeleteTopicsReply).Topics[0].Err)}
-	}}
+	return &operation{key: name, in: &input{kind: opDelete}, what: "deleting " + name,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.DeleteTopics(at, req)
+		}, read: func(reply any) output {
+			return output{fault: faultOf(reply.(controller.DeleteTopicsReply).Topics[0].Err)}
+		}}
 }
 
 func (a *admin) grow(name string) *operation {
@@ -172,11 +176,12 @@ func (a *admin) grow(name string) *operation {
 	t := kmsg.NewCreatePartitionsRequestTopic()
 	t.Topic, t.Count = name, 2+a.w.rng.Int32N(7)
 	req.Topics = append(req.Topics, t)
-	return &operation{key: name, in: &input{kind: opGrow, number: t.Count}, what: "adding partitions to " + name, run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.CreatePartitions(at, req)
-	}, read: func(reply any) output {
-		return output{fault: faultOf(reply.(controller.CreatePartitionsReply).Topics[0].Err)}
-	}}
+	return &operation{key: name, in: &input{kind: opGrow, number: t.Count}, what: "adding partitions to " + name,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.CreatePartitions(at, req)
+		}, read: func(reply any) output {
+			return output{fault: faultOf(reply.(controller.CreatePartitionsReply).Topics[0].Err)}
+		}}
 }
 
 func (a *admin) configure(kind int8, name string) *operation {
@@ -196,11 +201,12 @@ func (a *admin) configure(kind int8, name string) *operation {
 	}
 	res.Configs = append(res.Configs, one)
 	req.Resources = append(req.Resources, res)
-	return &operation{key: key, in: in, what: "configuring " + key, run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.IncrementalAlterConfigs(at, req)
-	}, read: func(reply any) output {
-		return output{fault: faultOf(reply.(controller.AlterConfigsReply).Resources[0].Err)}
-	}}
+	return &operation{key: key, in: in, what: "configuring " + key,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.IncrementalAlterConfigs(at, req)
+		}, read: func(reply any) output {
+			return output{fault: faultOf(reply.(controller.AlterConfigsReply).Resources[0].Err)}
+		}}
 }
 
 // look returns a linearizable read of a topic or register.
@@ -214,9 +220,10 @@ func (a *admin) look(name string) *operation {
 	case a.w.chance(10):
 		key = "metadata.version"
 	}
-	return &operation{key: key, in: &input{kind: opRead}, what: "reading " + key, run: func(c *controller.Controller, _ controller.At) controller.Result {
-		return controller.Result{Reply: state(c.Image(), key)}
-	}, read: func(reply any) output { return output{state: reply.(register)} }}
+	return &operation{key: key, in: &input{kind: opRead}, what: "reading " + key,
+		run: func(c *controller.Controller, _ controller.At) controller.Result {
+			return controller.Result{Reply: state(c.Image(), key)}
+		}, read: func(reply any) output { return output{state: reply.(register)} }}
 }
 
 func entity(user string) []metadata.QuotaEntity {
@@ -236,11 +243,12 @@ func (a *admin) quota(user string) *operation {
 	}
 	e.Ops = append(e.Ops, op)
 	req.Entries = append(req.Entries, e)
-	return &operation{key: user, in: in, what: "a quota of " + user, run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AlterClientQuotas(at, req)
-	}, read: func(reply any) output {
-		return output{fault: faultOf(reply.(controller.AlterClientQuotasReply).Entries[0].Err)}
-	}}
+	return &operation{key: user, in: in, what: "a quota of " + user,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterClientQuotas(at, req)
+		}, read: func(reply any) output {
+			return output{fault: faultOf(reply.(controller.AlterClientQuotasReply).Entries[0].Err)}
+		}}
 }
 
 func (a *admin) reassign(name string) *operation {
@@ -256,9 +264,10 @@ func (a *admin) reassign(name string) *operation {
 	}
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	return &operation{what: "reassigning " + name, run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AlterPartitionAssignments(at, req)
-	}}
+	return &operation{what: "reassigning " + name,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterPartitionAssignments(at, req)
+		}}
 }
 
 func (a *admin) elect(name string) *operation {
@@ -269,9 +278,10 @@ func (a *admin) elect(name string) *operation {
 		t.Topic, t.Partitions = name, []int32{0, 1}
 		req.Topics = append(req.Topics, t)
 	}
-	return &operation{what: "electing leaders of " + name, run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.ElectLeaders(at, req)
-	}}
+	return &operation{what: "electing leaders of " + name,
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.ElectLeaders(at, req)
+		}}
 }
 
 // feature moves metadata.version or turns eligible leaders on or off.
@@ -290,14 +300,16 @@ func (a *admin) feature() *operation {
 	u.Feature, u.MaxVersionLevel = metadata.FeatureMetadataVersion, int16(metadata.LevelLatest)-int16(a.w.rng.IntN(4))
 	req.FeatureUpdates = append(req.FeatureUpdates, u)
 	in := &input{kind: opSet, value: fmt.Sprint(u.MaxVersionLevel)}
-	return &operation{key: "metadata.version", in: in, what: "metadata.version", run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.UpdateFeatures(at, req)
-	}}
+	return &operation{key: "metadata.version", in: in, what: "metadata.version",
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.UpdateFeatures(at, req)
+		}}
 }
 
 func (a *admin) unregister() *operation {
 	id := pick(a.w.loop, a.w.brokers).id
-	return &operation{what: fmt.Sprint("unregistering broker ", id), run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.UnregisterBroker(at, id)
-	}}
+	return &operation{what: fmt.Sprint("unregistering broker ", id),
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.UnregisterBroker(at, id)
+		}}
 }

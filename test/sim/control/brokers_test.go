@@ -57,7 +57,8 @@ func (b *broker) start() {
 	b.incarnationNumber++
 	b.up, b.epoch, b.fenced, b.leaving, b.registering, b.offline = true, -1, true, false, false, nil
 	b.incarnation = kafka.NewUUID(bytesOf{b.w.rng})
-	b.leader, b.leaderEpoch, b.image, b.end, b.endEpoch, b.loading, b.applied = -1, 0, metadata.EmptyImage(), 0, 0, nil, 0
+	b.leader, b.leaderEpoch, b.image, b.end, b.endEpoch, b.loading, b.applied =
+		-1, 0, metadata.EmptyImage(), 0, 0, nil, 0
 	b.w.mark("broker", int64(b.id))
 	b.follow(b.incarnationNumber)
 	b.heartbeat(b.incarnationNumber)
@@ -85,13 +86,14 @@ func (b *broker) crash(clean bool) {
 		if epoch < 0 || !b.w.chance(60) {
 			continue
 		}
-		r := &request{w: b.w, what: "the loss of a broker's connection", run: func(c *controller.Controller, at controller.At) controller.Result {
-			c.BrokerConnectionLost(at.Now, b.id)
-			if b.incarnationNumber == incarnation {
-				c.BrokerListenerRefused(b.id)
-			}
-			return controller.Result{}
-		}}
+		r := &request{w: b.w, what: "the loss of a broker's connection",
+			run: func(c *controller.Controller, at controller.At) controller.Result {
+				c.BrokerConnectionLost(at.Now, b.id)
+				if b.incarnationNumber == incarnation {
+					c.BrokerListenerRefused(b.id)
+				}
+				return controller.Result{}
+			}}
 		b.w.net.once(b.id, s.id, func() {
 			if s.up && s.core != nil && s.core.Status().Active {
 				r.give(s, func(any) {})
@@ -166,10 +168,12 @@ func (b *broker) fetched(resp *kmsg.FetchResponse, next func(time.Duration), los
 	case p.ErrorCode != 0:
 		next(b.w.between(20*time.Millisecond, 100*time.Millisecond))
 	case p.DivergingEpoch.Epoch >= 0:
-		b.w.fail("broker %d, whose metadata ends at %d in epoch %d, is told to cut it at %d, of epoch %d", b.id, b.end, b.endEpoch, p.DivergingEpoch.EndOffset, p.DivergingEpoch.Epoch)
+		b.w.fail("broker %d, whose metadata ends at %d in epoch %d, is told to cut it at %d, of epoch %d", b.id, b.end,
+			b.endEpoch, p.DivergingEpoch.EndOffset, p.DivergingEpoch.Epoch)
 	case p.SnapshotID.EndOffset >= 0 && p.SnapshotID.Epoch >= 0:
 		if p.SnapshotID.EndOffset < b.end {
-			b.w.fail("broker %d, whose metadata ends at %d, is told to fetch a snapshot of %d", b.id, b.end, p.SnapshotID.EndOffset)
+			b.w.fail("broker %d, whose metadata ends at %d, is told to fetch a snapshot of %d", b.id, b.end,
+				p.SnapshotID.EndOffset)
 		}
 		b.loading = &loading{id: p.SnapshotID}
 		next(0)
@@ -210,7 +214,8 @@ func (b *broker) apply(one record.Batch) {
 		return
 	}
 	if i, ok := k.find(b.end); !ok || !bytes.Equal(k.truth[i].raw, one) {
-		b.w.fail("broker %d is given a batch at offset %d, of epoch %d, that is not the one committed there", b.id, b.end, one.PartitionLeaderEpoch())
+		b.w.fail("broker %d is given a batch at offset %d, of epoch %d, that is not the one committed there", b.id,
+			b.end, one.PartitionLeaderEpoch())
 		return
 	}
 	delta := metadata.NewDelta(b.image)
@@ -275,7 +280,8 @@ func (b *broker) fetchSnapshot(incarnation int, to int32, next func(time.Duratio
 			return
 		}
 		p := &resp.Topics[0].Partitions[0]
-		if !b.learn(p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch) || p.ErrorCode != 0 || p.Position != int64(len(l.bytes)) {
+		if !b.learn(p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch) || p.ErrorCode != 0 ||
+			p.Position != int64(len(l.bytes)) {
 			again(lost)
 			return
 		}
@@ -338,13 +344,15 @@ func (b *broker) heartbeat(incarnation int) {
 		return
 	}
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
-	req.Version, req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantShutdown = 1, b.id, b.epoch, b.image.Offset(), b.leaving
+	req.Version, req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantShutdown =
+		1, b.id, b.epoch, b.image.Offset(), b.leaving
 	for _, dir := range b.offline {
 		req.OfflineLogDirs = append(req.OfflineLogDirs, dir)
 	}
-	r := &request{w: b.w, what: "a heartbeat", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.Heartbeat(at, req)
-	}}
+	r := &request{w: b.w, what: "a heartbeat", holds: b.fencing(b.epoch),
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.Heartbeat(at, req)
+		}}
 	r.send(b.id, b.target(), 4500*time.Millisecond, func(a response, ok bool) {
 		if !b.alive(incarnation) {
 			return
@@ -371,20 +379,25 @@ func (b *broker) heartbeat(incarnation int) {
 
 func (b *broker) register(incarnation int, next func(time.Duration)) {
 	req := kmsg.NewPtrBrokerRegistrationRequest()
-	req.Version, req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = 4, b.id, clusterID, b.incarnation, b.last
+	req.Version, req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch =
+		4, b.id, clusterID, b.incarnation, b.last
 	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: "PLAINTEXT", Host: "broker", Port: uint16(b.id)}}
 	for _, f := range metadata.SupportedFeatures() {
-		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max})
+		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{
+			Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max,
+		})
 	}
 	req.Rack = new(fmt.Sprint("rack-", b.id%3))
 	for _, dir := range b.dirs {
 		req.LogDirs = append(req.LogDirs, dir)
 	}
-	r := &request{w: b.w, what: "a registration", run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.RegisterBroker(at, req)
-	}}
+	r := &request{w: b.w, what: "a registration",
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.RegisterBroker(at, req)
+		}}
 	r.holds = func(before *metadata.Image) error {
-		if old, ok := before.Broker(b.id); ok && old.Epoch >= r.next && old.IncarnationID != kafka.UUID(req.IncarnationID) {
+		if old, ok := before.Broker(b.id); ok && old.Epoch >= r.next &&
+			old.IncarnationID != kafka.UUID(req.IncarnationID) {
 			return fmt.Errorf("epoch %d does not grow", old.Epoch)
 		}
 		return nil
@@ -443,7 +456,8 @@ func (b *broker) alter() {
 	for range 1 + b.w.rng.IntN(3) {
 		one := pick(b.w.loop, all)
 		part := kmsg.NewAlterPartitionRequestTopicPartition()
-		part.Partition, part.LeaderEpoch, part.PartitionEpoch, part.LeaderRecoveryState = one.p.ID, one.p.LeaderEpoch, one.p.PartitionEpoch, metadata.Recovered
+		part.Partition, part.LeaderEpoch, part.PartitionEpoch, part.LeaderRecoveryState =
+			one.p.ID, one.p.LeaderEpoch, one.p.PartitionEpoch, metadata.Recovered
 		for _, id := range one.p.Replicas {
 			other, ok := b.image.Broker(id)
 			if id != b.id && (!ok || other.Fenced || b.w.chance(15)) {
@@ -462,11 +476,12 @@ func (b *broker) alter() {
 		req.Topics = append(req.Topics, topic)
 	}
 	var reply controller.AlterPartitionReply
-	r := &request{w: b.w, what: "AlterPartition", run: func(c *controller.Controller, at controller.At) controller.Result {
-		result := c.AlterPartition(at, req)
-		reply, _ = result.Reply.(controller.AlterPartitionReply)
-		return result
-	}}
+	r := &request{w: b.w, what: "AlterPartition",
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			result := c.AlterPartition(at, req)
+			reply, _ = result.Reply.(controller.AlterPartitionReply)
+			return result
+		}}
 	fencing := b.fencing(b.epoch)
 	r.holds = func(before *metadata.Image) error {
 		for i, one := range reply.Partitions {
@@ -475,7 +490,9 @@ func (b *broker) alter() {
 			}
 			for _, member := range req.Topics[i].Partitions[0].NewEpochISR {
 				if now, ok := before.Broker(member.BrokerID); !ok || now.Epoch != member.BrokerEpoch || now.Fenced {
-					return fmt.Errorf("%d was let into the in-sync set of %s-%d under epoch %d, which is over or fenced", member.BrokerID, one.TopicID, one.Partition, member.BrokerEpoch)
+					return fmt.Errorf(
+						"%d was let into the in-sync set of %s-%d under epoch %d, which is over or fenced",
+						member.BrokerID, one.TopicID, one.Partition, member.BrokerEpoch)
 				}
 			}
 			b.w.counts["in-sync sets altered"]++
@@ -488,9 +505,10 @@ func (b *broker) alter() {
 func (b *broker) allocate() {
 	req := kmsg.NewPtrAllocateProducerIDsRequest()
 	req.BrokerID, req.BrokerEpoch = b.id, b.epoch
-	r := &request{w: b.w, what: "AllocateProducerIds", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AllocateProducerIDs(at, req)
-	}}
+	r := &request{w: b.w, what: "AllocateProducerIds", holds: b.fencing(b.epoch),
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AllocateProducerIDs(at, req)
+		}}
 	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {
 		if !ok || a.err != nil {
 			return
@@ -515,14 +533,16 @@ func (b *broker) assign() {
 			if slices.Contains(p.Replicas, b.id) && b.w.chance(30) {
 				t := kmsg.NewAssignReplicasToDirsRequestDirectoryTopic()
 				t.TopicID = topic.ID
-				t.Partitions = append(t.Partitions, kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{Partition: p.ID})
+				t.Partitions = append(t.Partitions,
+					kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{Partition: p.ID})
 				dir.Topics = append(dir.Topics, t)
 			}
 		}
 	}
 	req.Directories = append(req.Directories, dir)
-	r := &request{w: b.w, what: "AssignReplicasToDirs", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
-		return c.AssignReplicasToDirs(at, req)
-	}}
+	r := &request{w: b.w, what: "AssignReplicasToDirs", holds: b.fencing(b.epoch),
+		run: func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AssignReplicasToDirs(at, req)
+		}}
 	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {})
 }

@@ -53,7 +53,8 @@ type lead struct {
 }
 
 func newChecker(w *world) *checker {
-	return &checker{w: w, image: metadata.EmptyImage(), first: map[int32]int64{}, leaders: map[int32]int32{}, leads: map[lead]int32{}, blocks: map[int64]bool{},
+	return &checker{w: w, image: metadata.EmptyImage(), first: map[int32]int64{}, leaders: map[int32]int32{},
+		leads: map[lead]int32{}, blocks: map[int64]bool{},
 		brokerEpochs: map[int64]kafka.UUID{}, topicIDs: map[kafka.UUID]bool{}}
 }
 
@@ -68,7 +69,8 @@ func (k *checker) after(s *server) {
 		if s.term != st.LeaderEpoch {
 			k.w.count("elections")
 			k.w.note("controller %d leads in epoch %d", s.id, st.LeaderEpoch)
-			// Votes may arrive after a later epoch has a leader, whose commits this one cannot have; it commits nothing.
+			// Votes may arrive after a later epoch has a leader, whose commits this one cannot have; it commits
+			// nothing.
 			if st.LeaderEpoch == slices.Max(slices.Collect(maps.Keys(k.leaders))) {
 				k.complete(s)
 			}
@@ -123,7 +125,8 @@ func (k *checker) committed(s *server, highWatermark int64) {
 func (k *checker) take(s *server, b record.Batch) {
 	if b.BaseOffset() < k.end {
 		if i, ok := k.find(b.BaseOffset()); !ok || !bytes.Equal(k.truth[i].raw, b) {
-			k.w.fail("controller %d has committed another batch at offset %d, of epoch %d", s.id, b.BaseOffset(), b.PartitionLeaderEpoch())
+			k.w.fail("controller %d has committed another batch at offset %d, of epoch %d", s.id, b.BaseOffset(),
+				b.PartitionLeaderEpoch())
 		}
 		return
 	}
@@ -224,7 +227,8 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 			k.oneLeader(id, p)
 			broker, known := after.Broker(p.Leader)
 			if p.Leader != metadata.NoLeader && (!known || broker.Fenced || !slices.Contains(p.ISR, p.Leader)) {
-				k.w.fail("%s-%d is led by %d, which is fenced, unknown or not in sync (%v)", topic.Name, number, p.Leader, p.ISR)
+				k.w.fail("%s-%d is led by %d, which is fenced, unknown or not in sync (%v)", topic.Name, number,
+					p.Leader, p.ISR)
 			}
 			old, ok := before.TopicByID(id)
 			if !ok {
@@ -234,13 +238,17 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 			if !ok {
 				continue
 			}
-			if p.LeaderEpoch < was.LeaderEpoch || p.PartitionEpoch <= was.PartitionEpoch || p.Leader != was.Leader && p.LeaderEpoch == was.LeaderEpoch {
-				k.w.fail("%s-%d: epochs %d/%d with leader %d follow %d/%d with leader %d", topic.Name, number, p.LeaderEpoch, p.PartitionEpoch, p.Leader, was.LeaderEpoch, was.PartitionEpoch, was.Leader)
+			if p.LeaderEpoch < was.LeaderEpoch || p.PartitionEpoch <= was.PartitionEpoch ||
+				p.Leader != was.Leader && p.LeaderEpoch == was.LeaderEpoch {
+				k.w.fail("%s-%d: epochs %d/%d with leader %d follow %d/%d with leader %d", topic.Name, number,
+					p.LeaderEpoch, p.PartitionEpoch, p.Leader, was.LeaderEpoch, was.PartitionEpoch, was.Leader)
 			}
 			// An AlterPartition that completes a reassignment can add a replica to the ISR and elect it in one change.
-			clean := was.Reassigning() || len(p.Replicas) == 1 || p.Leader == was.Leader || slices.Contains(was.ISR, p.Leader) || slices.Contains(was.ELR, p.Leader)
+			clean := was.Reassigning() || len(p.Replicas) == 1 || p.Leader == was.Leader ||
+				slices.Contains(was.ISR, p.Leader) || slices.Contains(was.ELR, p.Leader)
 			if p.Leader != metadata.NoLeader && !clean && p.RecoveryState != metadata.Recovering {
-				k.w.fail("%s-%d: %d is elected, which was not in sync (%v) nor eligible (%v), as if nothing could be lost", topic.Name, number, p.Leader, was.ISR, was.ELR)
+				k.w.fail("%s-%d: %d is elected, which was not in sync (%v) nor eligible (%v), as if nothing could be lost",
+					topic.Name, number, p.Leader, was.ISR, was.ELR)
 			}
 		}
 	}
@@ -315,7 +323,8 @@ func (k *checker) sameImage(whose string, img *metadata.Image) {
 	a, err1 := img.Encoded()
 	b, err2 := want.Encoded()
 	if err1 != nil || err2 != nil || !slices.EqualFunc(a, b, bytes.Equal) {
-		k.w.fail("the image of %s at offset %d is not what the log up to there comes to (%d records, %d; %v, %v)", whose, img.Offset(), len(a), len(b), err1, err2)
+		k.w.fail("the image of %s at offset %d is not what the log up to there comes to (%d records, %d; %v, %v)",
+			whose, img.Offset(), len(a), len(b), err1, err2)
 	}
 }
 

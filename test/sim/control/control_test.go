@@ -51,7 +51,10 @@ const (
 )
 
 func newWorld(seed uint64) *world {
-	w := &world{loop: newLoop(seed), servers: map[int32]*server{}, config: config.Defaults(), level: metadata.LevelLatest, counts: map[string]int{}}
+	w := &world{
+		loop: newLoop(seed), servers: map[int32]*server{}, config: config.Defaults(), level: metadata.LevelLatest,
+		counts: map[string]int{},
+	}
 	w.net = &network{w: w, cut: map[[2]int32]bool{}}
 	w.check = newChecker(w)
 	w.history = &history{w: w, ops: map[string][]porcupine.Operation{}}
@@ -176,7 +179,8 @@ func (w *world) converged(mark int64, answered int) error {
 	for _, b := range w.brokers {
 		registered, ok := w.check.image.Broker(b.id)
 		if !ok || registered.Fenced || registered.Epoch != b.epoch || b.end < mark {
-			return fmt.Errorf("broker %d is not back: epoch %d, registered %v, metadata up to %d of %d", b.id, b.epoch, registered, b.end, mark)
+			return fmt.Errorf("broker %d is not back: epoch %d, registered %v, metadata up to %d of %d", b.id, b.epoch,
+				registered, b.end, mark)
 		}
 		w.check.sameImage(fmt.Sprintf("broker %d", b.id), b.image)
 	}
@@ -235,16 +239,19 @@ func TestM060_ControlSim(t *testing.T) {
 	for seed := first; seed < first+runs; seed++ {
 		w := run(t, seed, troubleFor)
 		if w.err != nil {
-			t.Errorf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestM060 -count=1", seed, w.err, w.report(), totals(w.counts), seed)
+			t.Errorf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestM060 -count=1", seed,
+				w.err, w.report(), totals(w.counts), seed)
 			continue
 		}
 		for name, n := range w.counts {
 			sum[name] += n
 		}
-		faults := w.counts["controller crashes"] + w.counts["broker crashes"] + w.counts["elections"] + w.counts["partitions"] +
+		faults := w.counts["controller crashes"] + w.counts["broker crashes"] + w.counts["elections"] +
+			w.counts["partitions"] +
 			w.counts["voter changes"] + w.counts["wiped disks"]
 		if faults < 200 || w.counts["admin operations"] < 2000 || w.now < 10*time.Minute {
-			t.Errorf("seed %d: %d crashes, elections, partitions, voter changes and wiped disks, %d operations, %v: the run shows too little", seed, faults, w.counts["admin operations"], w.now)
+			t.Errorf("seed %d: %d crashes, elections, partitions, voter changes and wiped disks, %d operations, %v: the run shows too little",
+				seed, faults, w.counts["admin operations"], w.now)
 		}
 	}
 	t.Logf("%d runs in %v: %v", runs, time.Since(began).Round(time.Second), sum)

@@ -118,7 +118,8 @@ func (s *server) identity() quorum.Identity {
 
 func (s *server) voter() quorum.Voter {
 	return quorum.Voter{
-		VoterID: s.id, VoterDirectoryID: s.dir, Endpoints: []metadata.VoterEndpoint{{Name: listener, Host: "controller", Port: uint16(s.id)}},
+		VoterID: s.id, VoterDirectoryID: s.dir,
+		Endpoints:           []metadata.VoterEndpoint{{Name: listener, Host: "controller", Port: uint16(s.id)}},
 		KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1},
 	}
 }
@@ -292,7 +293,8 @@ func (s *server) decide() {
 		return
 	default:
 		err = quorum.Format(quorum.FormatOptions{
-			FS: s.disk, Dir: metaDir, Identity: s.identity(), Voters: voters, Bootstrap: metadata.BootstrapRecords(s.w.level), Now: s.clock,
+			FS: s.disk, Dir: metaDir, Identity: s.identity(), Voters: voters,
+			Bootstrap: metadata.BootstrapRecords(s.w.level), Now: s.clock,
 		})
 		s.formation.MarkWritten()
 	}
@@ -312,7 +314,9 @@ func (s *server) open() error {
 	incarnation := s.incarnation
 	core, err := quorum.OpenCore(quorum.Options{
 		FS: s.disk, Dir: metaDir, Identity: s.identity(),
-		Controller: controller.Options{NodeID: s.id, ClusterID: clusterID, Static: s.w.config, Rand: rand.New(rand.NewPCG(s.w.rng.Uint64(), 1))},
+		Controller: controller.Options{
+			NodeID: s.id, ClusterID: clusterID, Static: s.w.config, Rand: rand.New(rand.NewPCG(s.w.rng.Uint64(), 1)),
+		},
 		Config: quorum.Config{SegmentBytes: 1 << 15, Snapshots: quorum.SnapshotRules{
 			BytesBetween: 15_000, MaxInterval: 2 * time.Minute, RetentionBytes: 60_000, DeleteDelay: 5 * time.Second,
 		}},
@@ -568,7 +572,9 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 			}
 		})
 		if !sent && s.w.chance(20) {
-			s.w.after(s.w.between(20*time.Millisecond, 2*time.Second), func() { report(func() { s.core.Unreachable(to) }) })
+			s.w.after(s.w.between(20*time.Millisecond, 2*time.Second), func() {
+				report(func() { s.core.Unreachable(to) })
+			})
 		}
 	}
 }
@@ -616,7 +622,9 @@ func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done 
 }
 
 // fetchPiece fetches one piece of a snapshot after another.
-func (s *server) fetchPiece(incarnation int, leader int32, d *quorum.Download, m *pb.Message, receive func(), done func(bool)) {
+func (s *server) fetchPiece(
+	incarnation int, leader int32, d *quorum.Download, m *pb.Message, receive func(), done func(bool),
+) {
 	req := d.Request(s.identity(), int32(m.GetTerm()))
 	req.MaxBytes = 1000 + s.w.rng.Int32N(8000)
 	s.w.net.call(s.id, leader, callWithin, func(answer func(any)) {

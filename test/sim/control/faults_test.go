@@ -59,7 +59,8 @@ func (w *world) server() *server { return w.servers[pick(w.loop, w.serverIDs)] }
 func (w *world) active() *server {
 	var found *server
 	for _, id := range w.serverIDs {
-		if s := w.servers[id]; s.up && s.core != nil && s.core.Status().Active && (found == nil || s.core.Status().LeaderEpoch > found.core.Status().LeaderEpoch) {
+		if s := w.servers[id]; s.up && s.core != nil && s.core.Status().Active &&
+			(found == nil || s.core.Status().LeaderEpoch > found.core.Status().LeaderEpoch) {
 			found = s
 		}
 	}

@@ -126,7 +126,9 @@ func (h *history) add(a *admin, op *operation, r *request, called, returned time
 		return
 	}
 	op.in.key = op.key
-	h.ops[op.key] = append(h.ops[op.key], porcupine.Operation{ClientId: int(a.id), Input: op.in, Call: int64(called), Output: out, Return: int64(returned)})
+	h.ops[op.key] = append(h.ops[op.key], porcupine.Operation{
+		ClientId: int(a.id), Input: op.in, Call: int64(called), Output: out, Return: int64(returned),
+	})
 }
 
 // doubt records an operation without a response. It took effect only if its records were committed.
@@ -144,7 +146,9 @@ func (h *history) linearizable() error {
 		}
 	}
 	model := porcupine.Model{
-		Step:              func(before, in, out any) (bool, any) { return step(before.(register), in.(*input), out.(output)) },
+		Step: func(before, in, out any) (bool, any) {
+			return step(before.(register), in.(*input), out.(output))
+		},
 		DescribeOperation: func(in, out any) string { return fmt.Sprintf("%+v -> %+v", *in.(*input), out.(output)) },
 	}
 	keys := make([]string, 0, len(h.ops))
@@ -165,9 +169,13 @@ func TestHistoryThatIsNotLinearizableIsFound(t *testing.T) {
 	// A read after an acknowledged creation sees the topic, a concurrent read may see it, and an uncommitted change is
 	// never visible.
 	id := kafka.UUID{1: 1}
-	create := porcupine.Operation{Input: &input{kind: opCreate, number: 3, id: id}, Call: 0, Output: output{}, Return: 10}
+	create := porcupine.Operation{
+		Input: &input{kind: opCreate, number: 3, id: id}, Call: 0, Output: output{}, Return: 10,
+	}
 	read := func(call, end int64, seen register) porcupine.Operation {
-		return porcupine.Operation{ClientId: 1, Input: &input{kind: opRead}, Call: call, Output: output{state: seen}, Return: end}
+		return porcupine.Operation{
+			ClientId: 1, Input: &input{kind: opRead}, Call: call, Output: output{state: seen}, Return: end,
+		}
 	}
 	there := register{exists: true, id: id, number: 3}
 	for _, c := range []struct {
@@ -179,9 +187,24 @@ func TestHistoryThatIsNotLinearizableIsFound(t *testing.T) {
 		{"overlapping", []porcupine.Operation{create, read(5, 12, register{}), read(6, 7, register{})}, true},
 		{"not seen", []porcupine.Operation{create, read(11, 12, register{})}, false},
 		{"seen and then not", []porcupine.Operation{create, read(1, 2, there), read(3, 4, register{})}, false},
-		{"another topic", []porcupine.Operation{create, read(11, 12, register{exists: true, id: kafka.UUID{1: 2}, number: 3})}, false},
-		{"a value of nobody's", []porcupine.Operation{create, read(11, 12, register{exists: true, id: id, number: 3, value: "7"})}, false},
-		{"refused without reason", []porcupine.Operation{create, {Input: &input{kind: opDelete}, Call: 11, Output: output{fault: controller.ErrUnknownTopicOrPartition}, Return: 12}}, false},
+		{
+			"another topic", []porcupine.Operation{
+				create, read(11, 12, register{exists: true, id: kafka.UUID{1: 2}, number: 3}),
+			}, false,
+		},
+		{
+			"a value of nobody's", []porcupine.Operation{
+				create, read(11, 12, register{exists: true, id: id, number: 3, value: "7"}),
+			}, false,
+		},
+		{
+			"refused without reason", []porcupine.Operation{
+				create, {
+					Input: &input{kind: opDelete}, Call: 11,
+					Output: output{fault: controller.ErrUnknownTopicOrPartition}, Return: 12,
+				},
+			}, false,
+		},
 	} {
 		w := &world{loop: newLoop(1), begun: metadata.EmptyImage()}
 		h := &history{w: w, ops: map[string][]porcupine.Operation{"topic-0": c.ops}}

@@ -53,7 +53,9 @@ func (n *network) once(from, to int32, deliver func()) {
 }
 
 // call sends a request and passes the response to done, with ok false on timeout.
-func (n *network) call(from, to int32, timeout time.Duration, serve func(answer func(any)), done func(answer any, ok bool)) {
+func (n *network) call(
+	from, to int32, timeout time.Duration, serve func(answer func(any)), done func(answer any, ok bool),
+) {
 	over := false
 	finish := func(answer any, ok bool) {
 		if !over {

@@ -64,7 +64,8 @@ func (r *request) give(s *server, reply func(any)) {
 		},
 		Done: func(value any, err error) {
 			if r.ran && r.epoch < since && !errors.Is(err, quorum.ErrNotController) {
-				r.w.fail("controller %d answers %s in epoch %d, which came when epoch %d had begun", s.id, r.what, r.epoch, since)
+				r.w.fail("controller %d answers %s in epoch %d, which came when epoch %d had begun", s.id, r.what,
+					r.epoch, since)
 			}
 			if err == nil && r.ran {
 				r.w.check.checkResponse(r)
@@ -77,7 +78,8 @@ func (r *request) give(s *server, reply func(any)) {
 // computed checks that a controller executed the request on the state of its fully replayed log.
 func (k *checker) computed(r *request) {
 	if r.image.Offset() != r.next-1 {
-		k.w.fail("controller %d computes on an image that ends at %d what is to be at %d", r.server, r.image.Offset(), r.next)
+		k.w.fail("controller %d computes on an image that ends at %d what is to be at %d", r.server, r.image.Offset(),
+			r.next)
 	}
 	k.claims = append(k.claims, claim{r.next, func() {
 		if first, ok := k.first[r.epoch]; !ok || first >= r.next {
@@ -105,7 +107,8 @@ func (k *checker) checkResponse(r *request) {
 	k.claims = append(k.claims, claim{r.next + int64(len(r.records)), func() {
 		before := k.imageAt(r.next)
 		if before == nil || len(r.records) > 0 && !k.committedAs(r) {
-			k.w.fail("controller %d has answered %s, whose records for offset %d in epoch %d are not committed", r.server, r.what, r.next, r.epoch)
+			k.w.fail("controller %d has answered %s, whose records for offset %d in epoch %d are not committed",
+				r.server, r.what, r.next, r.epoch)
 			return
 		}
 		if k.looks++; k.looks%50 == 0 {

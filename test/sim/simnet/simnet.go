@@ -32,7 +32,8 @@ type Network struct {
 
 func New(seed uint64) *Network {
 	return &Network{
-		rng: rand.New(rand.NewPCG(seed, 0x0e7)), changed: make(chan struct{}), listeners: map[string]*listener{}, conns: map[*conn]struct{}{},
+		rng: rand.New(rand.NewPCG(seed, 0x0e7)), changed: make(chan struct{}), listeners: map[string]*listener{},
+		conns:   map[*conn]struct{}{},
 		blocked: map[[2]int]int{}, slow: map[int]time.Duration{}, dark: map[int]bool{}, port: 20000,
 	}
 }
@@ -189,7 +190,9 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 		}
 		n.port++
-		near := &conn{n: n, of: a, host: a.host, wake: make(chan struct{}, 1), name: fmt.Sprintf("n%d:%d", a.host, n.port)}
+		near := &conn{
+			n: n, of: a, host: a.host, wake: make(chan struct{}, 1), name: fmt.Sprintf("n%d:%d", a.host, n.port),
+		}
 		far := &conn{n: n, of: l.of, host: to, peer: near, wake: make(chan struct{}, 1), name: addr}
 		near.peer = far
 		n.conns[near], n.conns[far] = struct{}{}, struct{}{}

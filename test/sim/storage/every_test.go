@@ -60,7 +60,8 @@ func smallWorkload(w *world) error {
 			func() error { return errors.Join(w.produce(s, 1, -1, false), w.produce(s, 2, 2, true)) },
 			func() error { return errors.Join(w.replicate(f, 4), w.produce(d, 2, -1, false)) },
 			func() error {
-				return errors.Join(w.produce(c, 2, -1, false), w.produce(c, 2, 3, true), w.produce(c, 2, -1, false), w.decide(c, 3, false))
+				return errors.Join(w.produce(c, 2, -1, false), w.produce(c, 2, 3, true), w.produce(c, 2, -1, false),
+					w.decide(c, 3, false))
 			}),
 		do(
 			func() error { return w.flush(t) },
@@ -111,10 +112,14 @@ func failures(o vfs.Operation) map[string]*vfs.Failure {
 	full := &vfs.Failure{Err: syscall.ENOSPC}
 	switch o.Kind {
 	case vfs.OpWrite:
-		return map[string]*vfs.Failure{"short write": {Err: syscall.ENOSPC, Short: o.Bytes / 2}, "write error": {Err: syscall.EIO, Short: o.Bytes / 3},
-			"write error after all": {Err: syscall.EIO, Short: o.Bytes}, "full": full, "full from there on": full, "dead from there on": eio}
+		return map[string]*vfs.Failure{"short write": {Err: syscall.ENOSPC, Short: o.Bytes / 2},
+			"write error":           {Err: syscall.EIO, Short: o.Bytes / 3},
+			"write error after all": {Err: syscall.EIO, Short: o.Bytes}, "full": full, "full from there on": full,
+			"dead from there on": eio}
 	case vfs.OpCreate, vfs.OpMkdir:
-		return map[string]*vfs.Failure{"error": eio, "full": full, "full from there on": full, "dead from there on": eio}
+		return map[string]*vfs.Failure{
+			"error": eio, "full": full, "full from there on": full, "dead from there on": eio,
+		}
 	case vfs.OpRename, vfs.OpTruncate:
 		return map[string]*vfs.Failure{"error": eio, "full": full, "dead from there on": eio}
 	case vfs.OpSync, vfs.OpSyncDir, vfs.OpRemove:
@@ -155,7 +160,8 @@ func TestFaultAtEveryOperation(t *testing.T) {
 			loss vfs.Loss
 			seed uint64
 			name string
-		}{{vfs.LoseNothing, 0, "kill"}, {vfs.LoseUnsynced, 0, "power loss"}, {vfs.LoseSome, uint64(2 * n), "power loss, torn"},
+		}{{vfs.LoseNothing, 0, "kill"}, {vfs.LoseUnsynced, 0, "power loss"},
+			{vfs.LoseSome, uint64(2 * n), "power loss, torn"},
 			{vfs.LoseAny, uint64(2*n + 1), "power loss, torn, names in no order"}} {
 			mem := w.mem.CrashClone(image.loss, image.seed)
 			kinds.add(image.name)
@@ -194,7 +200,8 @@ func TestFaultAtEveryOperation(t *testing.T) {
 		t.Error(err)
 	}
 	total := kinds.total()
-	t.Logf("%d operations, %d points visited in %v:\n%s", len(ops), total, time.Since(began).Round(time.Millisecond), kinds)
+	t.Logf("%d operations, %d points visited in %v:\n%s", len(ops), total, time.Since(began).Round(time.Millisecond),
+		kinds)
 	if total < 1000 && stride == 1 {
 		t.Errorf("only %d points", total)
 	}

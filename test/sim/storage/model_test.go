@@ -158,11 +158,14 @@ func openTxns(entries []entry) map[int64]int64 {
 func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	f := &found{start: v.LogStartOffset, end: v.EndOffset, lso: v.LastStableOffset, present: map[int64]bool{}}
 	fail := func(format string, args ...any) (*found, error) {
-		return f, fmt.Errorf("%s: %s\n  log [%d,%d) lso %d, owed [%d..%d,%d) synced %d unsure %v\n  owed %v\n  found %v", p.tp, fmt.Sprintf(format, args...),
+		return f, fmt.Errorf(
+			"%s: %s\n  log [%d,%d) lso %d, owed [%d..%d,%d) synced %d unsure %v\n  owed %v\n  found %v", p.tp,
+			fmt.Sprintf(format, args...),
 			f.start, f.end, f.lso, p.logStart, p.mayStart, p.end, p.synced, p.unsure, p.describe(), describe(f.batches))
 	}
 	if v.LogStartOffset > v.HighWatermark || v.HighWatermark > v.EndOffset || v.LastStableOffset > v.HighWatermark {
-		return fail("P2: start %d, high watermark %d, last stable %d, end %d", v.LogStartOffset, v.HighWatermark, v.LastStableOffset, v.EndOffset)
+		return fail("P2: start %d, high watermark %d, last stable %d, end %d", v.LogStartOffset, v.HighWatermark,
+			v.LastStableOffset, v.EndOffset)
 	}
 	var err error
 	if f.batches, err = readAll(v, v.LogStartOffset, v.EndOffset); err != nil {
@@ -181,7 +184,8 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	last, lastEpoch := int64(-1), int32(-1)
 	for _, b := range f.batches {
 		if b.BaseOffset() <= last || b.PartitionLeaderEpoch() < lastEpoch {
-			return fail("P1: batch %d epoch %d after %d epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(), last, lastEpoch)
+			return fail("P1: batch %d epoch %d after %d epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(), last,
+				lastEpoch)
 		}
 		last, lastEpoch = b.LastOffset(), b.PartitionLeaderEpoch()
 		e, ok := byLast[b.LastOffset()]
@@ -192,7 +196,8 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 			}
 		}
 		if !ok || !p.is(e, b) {
-			return fail("P7: the batch at %d-%d, epoch %d, is not one that was given these offsets: %+v", b.BaseOffset(), b.LastOffset(), b.PartitionLeaderEpoch(), e)
+			return fail("P7: the batch at %d-%d, epoch %d, is not one that was given these offsets: %+v",
+				b.BaseOffset(), b.LastOffset(), b.PartitionLeaderEpoch(), e)
 		}
 		if epoch, ok := v.Epochs.ForOffset(max(b.BaseOffset(), f.start)); !ok || epoch != e.epoch {
 			return fail("epochs %s, batch %d has %d", v.Epochs, b.BaseOffset(), e.epoch)
@@ -207,7 +212,8 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	}
 	var there []entry // entries below the log end offset
 	for _, e := range append(slices.Clip(p.entries), f.risen...) {
-		if e.last >= f.end || len(f.risen) > 0 && e.base >= f.risen[0].base && !slices.ContainsFunc(f.risen, func(r entry) bool { return r.crc == e.crc }) {
+		if e.last >= f.end || len(f.risen) > 0 && e.base >= f.risen[0].base &&
+			!slices.ContainsFunc(f.risen, func(r entry) bool { return r.crc == e.crc }) {
 			continue
 		}
 		if !p.compacts() && !f.present[e.last] && e.last >= f.start {

@@ -46,7 +46,8 @@ func TestStorageSim(t *testing.T) {
 		pool.run(func() error {
 			k := newSimulation(seed, 0)
 			if err := k.run(50, 400); err != nil {
-				return fmt.Errorf("seed %d: %w\nagain: SEED=%d go test ./test/sim/storage -run TestStorageSim -count=1", seed, err, seed)
+				return fmt.Errorf("seed %d: %w\nagain: SEED=%d go test ./test/sim/storage -run TestStorageSim -count=1",
+					seed, err, seed)
 			}
 			if k.faults < 50 {
 				return fmt.Errorf("seed %d: only %d faults", seed, k.faults)
@@ -64,7 +65,10 @@ func TestStorageSim(t *testing.T) {
 }
 
 // crashTargets are the classes of operation to crash in.
-var crashTargets = []string{"roll", "checkpoint", "cleaner swap", "rename", "epoch checkpoint", "truncation", "append", "flush", "deletion", "anything"}
+var crashTargets = []string{
+	"roll", "checkpoint", "cleaner swap", "rename", "epoch checkpoint", "truncation", "append", "flush", "deletion",
+	"anything",
+}
 
 // After power loss, each log is a prefix of its former content, and with flush.messages=1 no acknowledged record is
 // lost. Each run crashes a dozen times at rotating targets; a quarter are process kills and a quarter reorder directory
@@ -78,7 +82,8 @@ func TestPowerLoss(t *testing.T) {
 			k := newSimulation(seed, []int64{1, 1<<63 - 1}[seed%2])
 			k.loss = []vfs.Loss{vfs.LoseSome, vfs.LoseUnsynced, vfs.LoseAny, vfs.LoseNothing}[seed/2%4]
 			if err := k.crashRepeatedly(12); err != nil {
-				return fmt.Errorf("seed %d: %w\nagain: SEED=%d go test ./test/sim/storage -run TestPowerLoss -count=1", seed, err, seed)
+				return fmt.Errorf("seed %d: %w\nagain: SEED=%d go test ./test/sim/storage -run TestPowerLoss -count=1",
+					seed, err, seed)
 			}
 			counts.merge(k.counts)
 			return nil

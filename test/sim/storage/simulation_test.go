@@ -52,10 +52,14 @@ func newSimulation(seed uint64, flush int64) *simulation {
 	size := func() int32 { return int32(450 + k.rng.IntN(1500)) }
 	k.add("a", log.Config{SegmentBytes: size(), FlushMessages: 1, RetentionMs: 300000})
 	k.add("b", log.Config{SegmentBytes: size(), RetentionMs: 300000, RetentionBytes: 6000})
-	k.add("c", log.Config{SegmentBytes: size(), Cleanup: log.CleanupCompact, FlushMessages: int64(1 + 20*k.rng.IntN(2))})
+	k.add("c", log.Config{
+		SegmentBytes: size(), Cleanup: log.CleanupCompact, FlushMessages: int64(1 + 20*k.rng.IntN(2)),
+	})
 	k.add("d", log.Config{SegmentBytes: size(), Cleanup: log.CleanupCompactDelete, RetentionMs: 300000})
 	k.add("e", log.Config{SegmentBytes: size(), FlushMessages: 7, RetentionMs: -1})
-	k.add("f", log.Config{SegmentBytes: size(), Preallocate: true, RetentionMs: 300000, FlushMessages: int64(1 + 30*k.rng.IntN(2))})
+	k.add("f", log.Config{
+		SegmentBytes: size(), Preallocate: true, RetentionMs: 300000, FlushMessages: int64(1 + 30*k.rng.IntN(2)),
+	})
 	return k
 }
 
@@ -83,7 +87,8 @@ func classOf(o vfs.Operation) (classes []string) {
 		classes = append(classes, "epoch checkpoint")
 	case has(".cleaned"), has(".swap"):
 		classes = append(classes, "cleaner swap")
-	case o.Kind == vfs.OpCreate && strings.HasSuffix(o.Name, ".log"), o.Kind == vfs.OpSync && strings.HasSuffix(o.Name, "index"), has(".snapshot"):
+	case o.Kind == vfs.OpCreate && strings.HasSuffix(o.Name, ".log"),
+		o.Kind == vfs.OpSync && strings.HasSuffix(o.Name, "index"), has(".snapshot"):
 		classes = append(classes, "roll")
 	case o.Kind == vfs.OpWrite && strings.HasSuffix(o.Name, ".log"):
 		classes = append(classes, "append")

@@ -60,7 +60,10 @@ func (w *world) part(topic string, cfg log.Config) *part {
 
 // options returns the options of a node on fsys.
 func options(fsys vfs.FS, threads int, now func() time.Time, background func(func())) log.DirsOptions {
-	return log.DirsOptions{FS: fsys, Paths: []string{dataDir}, RecoveryThreads: max(threads, 1), Now: now, Logger: discard, Background: background}
+	return log.DirsOptions{
+		FS: fsys, Paths: []string{dataDir}, RecoveryThreads: max(threads, 1), Now: now, Logger: discard,
+		Background: background,
+	}
 }
 
 // judge keeps the partitions that are not known to be deleted.
@@ -87,7 +90,9 @@ func (w *world) start() (up bool, err error) {
 		return w.watch(o)
 	})
 	w.queue = nil
-	d, err := log.OpenDirs(options(f, w.threads, func() time.Time { return w.now }, func(work func()) { w.queue = append(w.queue, work) }))
+	d, err := log.OpenDirs(options(f, w.threads, func() time.Time { return w.now }, func(work func()) {
+		w.queue = append(w.queue, work)
+	}))
 	if err != nil {
 		return false, nil
 	}
@@ -305,7 +310,8 @@ func (w *world) build(n int, key func(int) string, null bool, prod *record.Produ
 			value = bytes.Repeat([]byte{byte('a' + w.token%26)}, 20+w.token%20)
 			r.value = string(value)
 		}
-		if err := b.Append(w.stamp(), []byte(r.key), value, []record.Header{{Key: []byte("n"), Value: []byte(r.token)}}); err != nil {
+		if err := b.Append(w.stamp(), []byte(r.key), value,
+			[]record.Header{{Key: []byte("n"), Value: []byte(r.token)}}); err != nil {
 			panic(err)
 		}
 		e.records = append(e.records, r)
@@ -341,7 +347,8 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 	switch {
 	case err == nil:
 		if info.Duplicate || info.BaseOffset != mine.base || info.LastOffset != mine.last {
-			return fmt.Errorf("%s: given offsets %d-%d, duplicate %v; the log ended at %d", p.tp, info.BaseOffset, info.LastOffset, info.Duplicate, p.end)
+			return fmt.Errorf("%s: given offsets %d-%d, duplicate %v; the log ended at %d", p.tp, info.BaseOffset,
+				info.LastOffset, info.Duplicate, p.end)
 		}
 		mine.acked, p.ghosts = !info.Held, nil
 		p.end = mine.last + 1
@@ -396,7 +403,9 @@ func (w *world) produce(p *part, n int, pid int64, txn bool) error {
 	}
 	null := p.compacts() && w.rng.IntN(6) == 0
 	b, e := w.build(n, func(int) string { return fmt.Sprintf("k%d", w.rng.IntN(6)) }, null, prod, txn)
-	return w.append(p, b, e, n, log.AppendOptions{TxnVerified: true, Deferred: p.cfg.FlushMessages < 100 && !p.compacts() && w.rng.IntN(3) == 0})
+	return w.append(p, b, e, n, log.AppendOptions{
+		TxnVerified: true, Deferred: p.cfg.FlushMessages < 100 && !p.compacts() && w.rng.IntN(3) == 0,
+	})
 }
 
 // decide commits or aborts a producer's transaction.
@@ -527,7 +536,8 @@ func (w *world) retain(p *part) error {
 	v := l.View()
 	defer v.Release()
 	if v.LogStartOffset < p.logStart || v.LogStartOffset > p.end {
-		return fmt.Errorf("%s: retention moved the log start from %d to %d, end %d", p.tp, p.logStart, v.LogStartOffset, p.end)
+		return fmt.Errorf("%s: retention moved the log start from %d to %d, end %d", p.tp, p.logStart, v.LogStartOffset,
+			p.end)
 	}
 	if err == nil {
 		p.logStart = max(p.logStart, v.Segments()[0].BaseOffset)
@@ -723,7 +733,8 @@ func follow(leader *log.Log, p *part) error {
 	}
 	v := leader.View()
 	defer v.Release()
-	f, err := log.Open(log.Options{FS: mem, Dir: "/f/" + p.tp.String(), Topic: p.tp.Topic, Config: p.cfg, RecoveryPoint: -1, LogStart: -1,
+	f, err := log.Open(log.Options{FS: mem, Dir: "/f/" + p.tp.String(), Topic: p.tp.Topic, Config: p.cfg,
+		RecoveryPoint: -1, LogStart: -1,
 		HighWatermark: -1, CleanedTo: -1, Logger: discard})
 	if err != nil {
 		return err
