@@ -92,7 +92,7 @@ chaos: ## kill -9, full disks and network partitions on real processes; needs ro
 	MINUTES=$(MINUTES) test/chaos/run.sh
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
-	test/sim/mutants.sh
+	$(GO) run ./test/mutants $(if $(TURN),-turn $(TURN)) $(MUTANT_FLAGS)
 
 soak: ## the long runs, with fresh seeds for chaos and differential; takes hours and needs root
 	$(MAKE) cross

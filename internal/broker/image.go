@@ -77,7 +77,7 @@ func (b *imageBuilder) begin(highWatermark int64) error {
 	if b.image.MetadataVersion() == 0 {
 		return nil
 	}
-	if !b.registered(b.image) && !mutantAppliesUnregistered {
+	if !b.registered(b.image) {
 		b.followed.Store(b.image)
 		return nil
 	}

@@ -218,7 +218,5 @@ func (c *Controller) Activate(at At, level metadata.Level) Result {
 func (c *Controller) Deactivate() {
 	c.active = false
 	c.contacts, c.buckets = map[int32]*contact{}, map[string]*quota.Bucket{}
-	if !mutantKeepsUncommitted {
-		c.Revert()
-	}
+	c.Revert()
 }

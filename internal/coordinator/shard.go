@@ -549,7 +549,7 @@ func (r *runner[S, R]) commit() {
 	for {
 		hw := r.partition.HighWatermark()
 		r.shard.Committed(min(hw, r.end))
-		if len(r.inFlight) == 0 || r.inFlight[0].last >= hw && !mutantAnswersUncommitted {
+		if len(r.inFlight) == 0 || r.inFlight[0].last >= hw {
 			return
 		}
 		b := r.inFlight[0]

@@ -28,7 +28,7 @@ func (s *Shard) heartbeat(now time.Time, req *kmsg.HeartbeatRequest) error {
 	switch {
 	case err != nil:
 		return err
-	case req.Generation != g.generation && !mutantGenerationUnchecked:
+	case req.Generation != g.generation:
 		return ErrIllegalGeneration
 	}
 	s.restartSession(now, g, m)

@@ -58,7 +58,7 @@ func (s *Shard) checkSync(now time.Time, req *kmsg.SyncGroupRequest) (*classicGr
 	switch {
 	case err != nil:
 		return nil, nil, err
-	case req.Generation != g.generation && !mutantGenerationUnchecked:
+	case req.Generation != g.generation:
 		return nil, nil, ErrIllegalGeneration
 	case req.ProtocolType != nil && *req.ProtocolType != g.protocolType,
 		req.Protocol != nil && !equalStrings(req.Protocol, g.protocol):

@@ -12,9 +12,6 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 		return nil // producers before KIP-447 send no group metadata
 	}
 	m, ok := g.members.Get(c.memberID)
-	if !ok && mutantStrangerCommits {
-		return nil
-	}
 	if !ok {
 		return ErrUnknownMemberID
 	}

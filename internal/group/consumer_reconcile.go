@@ -99,7 +99,7 @@ func (r *reconciliation) compute() *ConsumerCurrentValue {
 			revoke[p] = epoch
 		}
 	}
-	if len(revoke) > 0 && r.meets(revoke) && !mutantRevokesAtOnce {
+	if len(revoke) > 0 && r.meets(revoke) {
 		return r.changedTo(&ConsumerCurrentValue{
 			Epoch: c.Epoch, State: memberUnrevoked, Assigned: keep.list(), Revoking: revoke.list(),
 		})

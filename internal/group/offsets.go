@@ -163,16 +163,14 @@ func (s *Shard) checkCommitter(now time.Time, c committer) error {
 	switch {
 	case err != nil:
 		return err
-	case c.generation != g.generation && !mutantGenerationUnchecked:
+	case c.generation != g.generation:
 		return ErrIllegalGeneration
 	case c.transactional:
 		return nil
 	case g.state == CompletingRebalance:
 		return ErrRebalanceInProgress
 	}
-	if !mutantCommitKeepsClock {
-		s.restartSession(now, g, m)
-	}
+	s.restartSession(now, g, m)
 	return nil
 }
 
@@ -246,7 +244,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.Topic
 			p := FetchedPartition{Partition: partition, Offset: -1, LeaderEpoch: -1}
 			entry, ok := offset(req.Group, tp)
 			switch {
-			case unstable(tp) && !mutantUnstableUnseen:
+			case unstable(tp):
 				p.Err = ErrUnstableOffsetCommit
 			case ok && (t.TopicID == [16]byte{} || entry.TopicID == [16]byte{} || entry.TopicID == t.TopicID):
 				p.Offset, p.LeaderEpoch, p.Metadata = entry.Offset, entry.LeaderEpoch, entry.Metadata

@@ -188,9 +188,6 @@ func (r *replicated) removeOffset(offset int64, key offsetKey) {
 
 // revert rolls back the records at or above offset.
 func (r *replicated) revert(offset int64) {
-	if mutantRevertForgetsOne {
-		offset++
-	}
 	r.journal.Revert(offset)
 }
 

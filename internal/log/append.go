@@ -543,9 +543,6 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 		}
 	}()
 	st, meta := l.active, l.activeMeta
-	if mutantLazyLargest {
-		takeLargest(seg, &st)
-	}
 	interval := int64(l.config.Load().IndexIntervalBytes)
 	for i := range batches {
 		if st.size == 0 {
@@ -554,11 +551,7 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 		st.add(seg.base, &batches[i], &meta.sinceIndexEntry, interval)
 	}
 	written = true
-	if n, err := seg.file.WriteAt(data, pos); err != nil {
-		if mutantReusesOffset && n == len(data) {
-			l.active, l.activeMeta = st, meta
-			return l.retriableError("append", err)
-		}
+	if _, err := seg.file.WriteAt(data, pos); err != nil {
 		return l.rollBack(seg, pos, err)
 	}
 	vfs.Failpoint("log-append-written")
@@ -575,9 +568,6 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	}
 	if len(l.producers.ByID) > known && l.overProducerLimit() {
 		l.evictIdleProducers()
-	}
-	if mutantLazyLargest {
-		keepLargest(seg, &st)
 	}
 	l.active, l.activeMeta, l.leo = st, meta, st.end
 	return nil

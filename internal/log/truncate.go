@@ -25,8 +25,6 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 	switch {
 	case offset < 0:
 		return fmt.Errorf("cannot truncate %s to offset %d", l.o.Dir, offset)
-	case offset >= l.leo && mutantEpochsNotCut:
-		return nil
 	case offset >= l.leo:
 		if truncated := l.epochs.TruncateFromEnd(l.leo); !truncated.Equal(l.epochs) {
 			l.epochs, l.epochsStale = truncated, true
@@ -146,7 +144,7 @@ func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first 
 	}
 	tail := &segment{base: seg.base, file: f}
 	l.installTail(kept, tail, st, first)
-	if seg.refs.Load() == 0 || mutantCutsUnderReaders {
+	if seg.refs.Load() == 0 {
 		if err := f.Truncate(st.size); err != nil {
 			return err
 		}
@@ -192,9 +190,7 @@ func (l *Log) installTail(kept []*segment, tail *segment, st segmentState, first
 		l.hwPeak, l.positionsUnsaved = l.leo, true
 	}
 	l.hw = min(l.hw, l.leo)
-	if !mutantEpochsNotCut {
-		l.epochs, l.epochsStale = l.epochs.TruncateFromEnd(l.leo), true
-	}
+	l.epochs, l.epochsStale = l.epochs.TruncateFromEnd(l.leo), true
 	l.publish()
 }
 
@@ -236,10 +232,8 @@ func (l *Log) afterTruncation() error {
 		}
 		l.dirSynced = l.dirChanges
 	}
-	if !mutantProducersNotCut {
-		if err := l.restoreProducers(l.leo); err != nil {
-			return err
-		}
+	if err := l.restoreProducers(l.leo); err != nil {
+		return err
 	}
 	l.producers.Replicated(l.hw)
 	if l.recoveryPoint.Load() > l.leo {

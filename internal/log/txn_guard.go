@@ -94,7 +94,7 @@ func (l *Log) unguard(b record.Batch) {
 	if len(l.guards) == 0 || !b.IsTransactional() {
 		return
 	}
-	if g := l.guards[b.ProducerID()]; g != nil && b.IsControl() && (g.v2 || mutantMarkerKeepsGuard) &&
+	if g := l.guards[b.ProducerID()]; g != nil && b.IsControl() && g.v2 &&
 		g.epoch == b.ProducerEpoch() {
 		return
 	}

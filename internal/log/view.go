@@ -36,7 +36,6 @@ type View struct {
 	// firstBase is the first segment's base offset. It is also set for a closed log, whose view has no segments.
 	firstBase int64
 	closed    bool
-	unfilled  bool // of mutantLazyLargest
 	refs      atomic.Int64
 }
 
@@ -74,9 +73,6 @@ func (v *View) state(i int) *segmentState {
 
 // maxTimestamp returns the max timestamp of segment i.
 func (v *View) maxTimestamp(i int) timestampOffset {
-	if mutantLazyLargest {
-		return v.fillLargest(v.list.segs[i], v.state(i))
-	}
 	return v.state(i).maxTimestamp
 }
 

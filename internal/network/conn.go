@@ -330,7 +330,7 @@ func (c *conn) enter(produce bool) (muted time.Duration, ok bool) {
 		return wait, false
 	}
 	if c.inFlight > 0 {
-		overlap := produce && (c.onlyProduce || mutantProduceOvertakes) && c.inFlight < c.srv.opts.MaxInFlight &&
+		overlap := produce && c.onlyProduce && c.inFlight < c.srv.opts.MaxInFlight &&
 			c.held < c.srv.opts.MaxInFlightBytes
 		if !overlap {
 			return 0, false

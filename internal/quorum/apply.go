@@ -234,7 +234,7 @@ func (m *machine) resign() {
 // activate activates the controller once the leader has applied the first entry of its term. It reports whether it did,
 // in which case there may be proposals to drain.
 func (m *machine) activate(now time.Time) (bool, error) {
-	if m.active || !m.node.leading() || m.node.applied.Term != m.node.term && !mutantActiveEarly {
+	if m.active || !m.node.leading() || m.node.applied.Term != m.node.term {
 		return false, nil
 	}
 	if err := m.catchUp(); err != nil {
@@ -276,26 +276,9 @@ func (m *machine) verify() error {
 
 // handle runs requests in order, each seeing the effects of the previous ones, and queues their responses.
 func (m *machine) handle(requests []*Request, now time.Time) error {
-	if mutantStaleProposal {
-		return m.handleTogether(requests, now)
-	}
 	for _, r := range requests {
 		result, err := m.compute(r, now)
 		if err := m.park(r, result, err, now); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// handleTogether is a planted bug: requests that come together do not see each other.
-func (m *machine) handleTogether(requests []*Request, now time.Time) error {
-	results, errs := make([]controller.Result, len(requests)), make([]error, len(requests))
-	for i, r := range requests {
-		results[i], errs[i] = m.compute(r, now)
-	}
-	for i, r := range requests {
-		if err := m.park(r, results[i], errs[i], now); err != nil {
 			return err
 		}
 	}
@@ -319,15 +302,7 @@ func (m *machine) park(r *Request, result controller.Result, err error, now time
 	}
 	w := waiter{index: m.lastIndex, r: r, result: result, err: err}
 	if err == nil && len(result.Records) > 0 {
-		if mutantAnswersUncommitted {
-			w.finish()
-			return nil
-		}
 		m.waiting = append(m.waiting, w)
-		return nil
-	}
-	if mutantAnswersUnasked {
-		w.finish()
 		return nil
 	}
 	w.readSeq = m.readSeq + 1

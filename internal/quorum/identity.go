@@ -40,9 +40,7 @@ func endpointOf(v Voter, listener string) (metadata.VoterEndpoint, bool) {
 func RaftID(nodeID int32, directoryID kafka.UUID) uint64 {
 	seed := make([]byte, 0, 21)
 	seed = binary.BigEndian.AppendUint32(seed, uint32(nodeID))
-	if !mutantWipedVotes {
-		seed = append(seed, directoryID[:]...)
-	}
+	seed = append(seed, directoryID[:]...)
 	for round := byte(0); ; round++ {
 		sum := sha256.Sum256(append(seed, round))
 		if id := binary.BigEndian.Uint64(sum[:8]); id != 0 && id < 1<<64-2 {
@@ -96,7 +94,7 @@ func admit(clusterID string, voters []Voter, peer Identity) error {
 		if v.VoterID != peer.NodeID {
 			continue
 		}
-		if (v.VoterDirectoryID == peer.DirectoryID || mutantWipedVotes) && peer.ClusterID == clusterID {
+		if v.VoterDirectoryID == peer.DirectoryID && peer.ClusterID == clusterID {
 			return nil
 		}
 		rejected.Registered, rejected.Known = v.VoterDirectoryID, true

@@ -203,9 +203,6 @@ func (k *snapshotter) begin(
 	head := k.headFor(voters)
 	k.background(func() {
 		values, err := img.Encoded()
-		if mutantSnapshotMisses && len(values) > 5 {
-			values = values[:len(values)-1]
-		}
 		if err == nil {
 			err = writeSnapshot(k.fs, k.dir, pos.snapshotID(), pos.Timestamp, slices.Values(values), head...)
 		}

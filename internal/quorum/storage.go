@@ -401,7 +401,7 @@ func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 		commit = max(s.state.commit, min(commit, s.runs.lastIndex()))
 		next := s.state
 		next.term, next.vote, next.commit = hard.GetTerm(), hard.GetVote(), commit
-		if next.term != s.state.term || next.vote != s.state.vote && !mutantVoteUnwritten {
+		if next.term != s.state.term || next.vote != s.state.vote {
 			if err := s.writeState(&next); err != nil {
 				return err
 			}
@@ -417,10 +417,8 @@ func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 	if err := s.retryWhileFull(func() error { return s.append(entries) }); err != nil {
 		return err
 	}
-	if !mutantLogUnsynced {
-		if err := s.log.Flush(); err != nil {
-			return err
-		}
+	if err := s.log.Flush(); err != nil {
+		return err
 	}
 	if hard != nil && !raft.IsEmptyHardState(hard) {
 		s.state.commit = max(s.state.commit, min(hard.GetCommit(), s.runs.lastIndex()))

@@ -189,7 +189,7 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 			reason := fmt.Sprintf("record of %d bytes exceeds max.decompressed.message.bytes=%d", head.size, maxRecord)
 			return info, src.malformed(i, reason)
 		}
-		if head.offsetDelta != i && !mutantDeltasUnchecked {
+		if head.offsetDelta != i {
 			return info, src.malformed(i, "offset deltas are not consecutive from 0")
 		}
 		ts := base + head.timestampDelta

@@ -76,16 +76,11 @@ func (f *fetchers) resize(perLeader int) {
 }
 
 func (f *fetchers) followLocked(p *Partition, role *core.Role) {
-	if !mutantTwoFetchers {
-		f.forgetLocked(p)
-	}
+	f.forgetLocked(p)
 	if f.ended || role.Leader < 0 || f.m.o.Leader == nil {
 		return
 	}
 	key := fetcherKey{role.Leader, fetcherIndex(p, f.perLeader)}
-	if mutantTwoFetchers {
-		key.index = uint32(role.LeaderEpoch)
-	}
 	one := f.all[key]
 	if one == nil {
 		one = &fetcher{m: f.m, key: key, parts: map[*Partition]*fetchState{}, wake: make(chan struct{}, 1)}
@@ -536,9 +531,6 @@ func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step core.FollowSt
 	now, ok := p.followQuery(p.Role().Leader)
 	if !ok {
 		return core.FollowIgnore, nil
-	}
-	if mutantTwoFetchers {
-		now.FollowPosition = q.FollowPosition
 	}
 	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowResponse); step {
 	case core.FollowAppend:

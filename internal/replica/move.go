@@ -278,7 +278,7 @@ func (mv *move) query(future *log.Log) (q FollowQuery, pos core.Positions, epoch
 	defer v.Release()
 	q = FollowQuery{Topic: mv.p.topic, TopicID: mv.p.topicID, Partition: mv.p.id, LogStart: v.LogStartOffset}
 	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, core.NoEpoch
-	if latest, known := v.Epochs.Latest(); known && !mutantSwapUnchecked {
+	if latest, known := v.Epochs.Latest(); known {
 		q.LastFetchedEpoch = latest.Epoch
 	}
 	return q, positionsOf(v), v.Epochs
@@ -487,7 +487,7 @@ var errPromote = errors.New("failed to promote future replica")
 
 // epochsMatch reports whether a future replica's epochs match the log's in [start, end), ignoring empty epochs.
 func epochsMatch(future, log epoch.Cache, start, end int64) bool {
-	if start == end || mutantSwapUnchecked {
+	if start == end {
 		return true
 	}
 	entries := log.Entries()

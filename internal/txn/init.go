@@ -141,7 +141,7 @@ func (s *Shard) fence(now time.Time, m *Metadata) (*Metadata, error) {
 	if s.level >= Version2 {
 		next.ClientVersion = Version2
 	}
-	if m.ProducerEpoch > lastEpoch || mutantFenceKeepsEpoch { // corrupt state: the epoch cannot be bumped
+	if m.ProducerEpoch > lastEpoch { // corrupt state: the epoch cannot be bumped
 		return next, nil
 	}
 	if m.exhausted() && s.level >= Version2 {

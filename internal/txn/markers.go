@@ -63,7 +63,7 @@ func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []kafka.
 	}
 	left := make([]kafka.TopicPartition, 0, len(out.left))
 	for _, tp := range out.left {
-		if !slices.Contains(partitions, tp) && !mutantCompletesEarly {
+		if !slices.Contains(partitions, tp) {
 			left = append(left, tp)
 		}
 	}

@@ -46,7 +46,7 @@ func (s *Shard) AddPartitions(now time.Time, to shard.ReplyTo, req AddRequest) E
 		err = ErrConcurrentTransactions
 	case m.ProducerID != req.ProducerID:
 		err = ErrInvalidProducerIDMapping
-	case m.ProducerEpoch != req.ProducerEpoch && !mutantEpochUnchecked:
+	case m.ProducerEpoch != req.ProducerEpoch:
 		err = ErrProducerFenced
 	}
 	if err != nil {

@@ -108,9 +108,6 @@ func (s *Shard) ReplayEndTxn(offset, _ int64, _ bool) { s.journal.Advance(offset
 // Revert rolls back the uncommitted records at or above offset. The caller must then call Finish for the affected
 // writes.
 func (s *Shard) Revert(offset int64) {
-	if mutantRevertKeepsLast {
-		offset++
-	}
 	s.journal.Revert(offset)
 }
 
@@ -138,7 +135,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 	s.loaded = true
 	s.nextAbort, s.nextExpiry = now.Add(s.config.AbortInterval), now.Add(s.config.ExpiryInterval)
 	for _, id := range s.sortedIDs() {
-		if m, ok := s.ids.Committed(id); ok && m.State.prepared() && !mutantMarkersNotResumed {
+		if m, ok := s.ids.Committed(id); ok && m.State.prepared() {
 			s.decide(id, m)
 		}
 	}

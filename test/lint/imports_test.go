@@ -85,7 +85,7 @@ func listPackages(t *testing.T, patterns ...string) []goPackage {
 	t.Helper()
 	// Include files behind build tags, whose imports must follow the layers too.
 	command := exec.Command("go", append([]string{
-		"list", "-tags=mutants,failpoints", "-deps=false", "-json=ImportPath,Imports,Deps",
+		"list", "-tags=failpoints", "-deps=false", "-json=ImportPath,Imports,Deps",
 	}, patterns...)...)
 	command.Dir = root(t)
 	output, err := command.Output()

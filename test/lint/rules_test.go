@@ -57,7 +57,7 @@ var rules = []rule{
 		name:    "operating system in a pure room",
 		pattern: regexp.MustCompile(`^\s*(import )?(_ )?"(os|os/.*|syscall|golang.org/x/sys/.*)"`),
 		// reads which bug is planted
-		in:      func(p string) bool { return pure(p) && filepath.Base(p) != "mutant_on.go" },
+		in:      pure,
 		instead: "take what is needed as an argument",
 	},
 	{

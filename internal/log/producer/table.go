@@ -80,7 +80,7 @@ func (p *Table) FirstUnstable() (int64, bool) {
 		first, ok = p.Open[0].First, true
 	}
 	for _, t := range p.unreplicated {
-		if (!ok || t.first < first) && !mutantStableTooEarly {
+		if !ok || t.first < first {
 			first, ok = t.first, true
 		}
 	}

@@ -26,8 +26,6 @@ func (r *Role) CheckEpoch(requested int32, given bool) error {
 	switch {
 	case !given || requested == r.LeaderEpoch:
 		return nil
-	case requested < r.LeaderEpoch && mutantFencedAccepted:
-		return nil
 	case requested < r.LeaderEpoch:
 		return &FencedLeaderEpochError{
 			Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current(),
@@ -72,7 +70,7 @@ func (q *FetchQuery) IsReplica() bool { return q.ReplicaID >= 0 || q.ReplicaID =
 // the isolation level.
 func (q *FetchQuery) Bound(pos Positions) int64 {
 	switch {
-	case q.IsReplica() || mutantReadsAboveWatermark:
+	case q.IsReplica():
 		return pos.End
 	case q.Isolation == ReadCommitted:
 		return pos.LastStable
@@ -122,7 +120,7 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 		if found < 0 || end < 0 || q.FetchOffset < pos.LogStart {
 			return FetchDecision{}, r.outOfRange(q, pos, epochs)
 		}
-		if found < q.LastFetchedEpoch || end < q.FetchOffset && !mutantSkipsDivergence {
+		if found < q.LastFetchedEpoch || end < q.FetchOffset {
 			return FetchDecision{Diverging: true, DivergingEpoch: OffsetAndEpoch{Offset: end, Epoch: found}}, nil
 		}
 	}

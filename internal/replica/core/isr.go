@@ -89,7 +89,7 @@ func (s *State) inMaximalISR(id int32) bool {
 	if s.committedISR(id) {
 		return true
 	}
-	return !mutantJoinerUncounted && s.pending != nil && s.pending.expand && s.pending.change.Joining == id
+	return s.pending != nil && s.pending.expand && s.pending.change.Joining == id
 }
 
 func (s *State) committedISR(id int32) bool { return slices.Contains(s.role.ISR, id) }
@@ -108,7 +108,7 @@ func (s *State) maximalISRSize() int {
 func (s *State) eligible(p *Progress, brokers BrokerLookup) bool {
 	b, ok := brokers(p.ID)
 	return ok && !b.Fenced && !b.ShuttingDown &&
-		(p.BrokerEpoch == -1 || p.BrokerEpoch == b.Epoch || mutantStaleBrokerEpoch)
+		(p.BrokerEpoch == -1 || p.BrokerEpoch == b.Epoch)
 }
 
 // ProposeExpand proposes adding a follower that has reached both the high watermark and the leader epoch's start
@@ -118,7 +118,7 @@ func (s *State) ProposeExpand(id int32, hw int64, brokers BrokerLookup) (change 
 		return AlterPartition{}, false
 	}
 	p := s.follower(id)
-	if p == nil || p.End < hw || p.End < s.role.EpochStart && !mutantJoinsEarly || !s.eligible(p, brokers) {
+	if p == nil || p.End < hw || p.End < s.role.EpochStart || !s.eligible(p, brokers) {
 		return AlterPartition{}, false
 	}
 	change = s.change(append(slices.Clone(s.role.ISR), id), brokers)
@@ -162,7 +162,7 @@ func (s *State) change(isr []int32, brokers BrokerLookup) AlterPartition {
 		if p := s.follower(id); p != nil {
 			m.BrokerEpoch = p.BrokerEpoch
 		}
-		if m.BrokerEpoch == -1 || mutantStaleBrokerEpoch {
+		if m.BrokerEpoch == -1 {
 			if b, ok := brokers(id); ok {
 				m.BrokerEpoch = b.Epoch
 			}

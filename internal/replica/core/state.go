@@ -229,7 +229,7 @@ func (s *State) BecomeFollower(p LeaderAndISR, pos Positions, latest int32, know
 		return FollowerStart{}, false
 	}
 	start.Restart = p.LeaderEpoch > s.role.LeaderEpoch || s.role.Kind != RoleFollower
-	if known && !mutantTruncatesToWatermark {
+	if known {
 		start.FetchOffset, start.LastFetchedEpoch = pos.End, latest
 	} else {
 		start.FetchOffset, start.LastFetchedEpoch, start.Truncate = pos.HighWatermark, NoEpoch, start.Restart
@@ -274,7 +274,7 @@ func (s *State) UpdateFollower(f FollowerFetch, brokers BrokerLookup) error {
 	if p == nil {
 		return s.role.NotLeader()
 	}
-	if f.BrokerEpoch != -1 && !mutantStaleBrokerEpoch {
+	if f.BrokerEpoch != -1 {
 		if b, ok := brokers(f.ReplicaID); ok && b.Epoch > f.BrokerEpoch {
 			return s.role.NotLeader()
 		}

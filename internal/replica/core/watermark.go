@@ -16,9 +16,6 @@ func (s *State) NextHighWatermark(
 	next = end
 	for i := range s.followers {
 		f := &s.followers[i]
-		if mutantWatermarkEarly && f.End == NoOffset {
-			continue
-		}
 		if f.End < next && (s.inMaximalISR(f.ID) ||
 			!f.joinRejected && f.caughtUp(end, now, lag) && s.eligible(f, brokers)) {
 			next = f.End
@@ -44,7 +41,7 @@ func FollowerHighWatermark(leaderHW int64, pos Positions) int64 {
 // FollowerLogStart returns the follower's new log start offset. ok is false if the leader's is not higher, or exceeds
 // the follower's updated high watermark.
 func FollowerLogStart(leaderLogStart int64, pos Positions) (next int64, ok bool) {
-	if leaderLogStart <= pos.LogStart && !mutantLogStartBack || leaderLogStart == pos.LogStart || leaderLogStart < 0 ||
+	if leaderLogStart <= pos.LogStart || leaderLogStart < 0 ||
 		leaderLogStart > pos.HighWatermark {
 		return pos.LogStart, false
 	}
@@ -79,7 +76,7 @@ func (s *State) CheckAppendAll() error {
 // AckedAll reports whether an acks=all append that ends below required is complete at high watermark hw. It returns
 // ErrNotEnoughReplicasAfterAppend if the ISR has since fallen below the minimum.
 func (s *State) AckedAll(required, hw int64) (done bool, err error) {
-	if hw < required && !(mutantAcksEarly && s.pending != nil && !s.pending.expand) {
+	if hw < required {
 		return false, nil
 	}
 	if s.maximalISRSize() < s.EffectiveMinISR() {

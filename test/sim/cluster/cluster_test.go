@@ -27,9 +27,6 @@ func TestClusterSim(t *testing.T) {
 	first, n := number("SEED", 1), number("SEEDS", 2)
 	var total struct{ elections, unclean, isr, truncations, crashes, ops, lost int }
 	for i := range n {
-		if t.Failed() && os.Getenv("STELE_MUTANT") != "" {
-			break // caught
-		}
 		seed := uint64(first + i)
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			var w *world

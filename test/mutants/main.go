@@ -1,0 +1,182 @@
+// Command mutants checks that the tests detect deliberately injected bugs.
+//
+// Each NAME.patch in this directory is one bug: a description, a "Tests:" line with the packages that should detect
+// it, and a unified diff. The diff is applied to temporary copies of its files and compiled with go test -overlay, so
+// the working tree is never modified. Every run first checks that all patches still apply.
+//
+// Run it from the module root; it needs git:
+//
+//	go run ./test/mutants            all mutants
+//	go run ./test/mutants NAME...    the named mutants
+//	go run ./test/mutants -turn N    three mutants, different ones for each N
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+var (
+	turn     = flag.Int("turn", -1, "run three mutants, selected by this number")
+	baseline = flag.Bool("baseline", true, "check that each test package passes without a patch")
+
+	testsLine   = regexp.MustCompile(`(?m)^Tests: (.+)$`)
+	patchedFile = regexp.MustCompile(`(?m)^\+\+\+ b/(.+)$`)
+	testFailure = regexp.MustCompile(`(?m)^(--- FAIL: \S+|panic: .*|fatal error: .*)`)
+)
+
+type mutant struct {
+	name     string
+	packages []string
+	overlay  string // path of the file for go test -overlay
+}
+
+func main() {
+	flag.Parse()
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "mutants:", err)
+		os.Exit(1)
+	}
+}
+
+func run() error {
+	patches, _ := filepath.Glob("test/mutants/*.patch") // the pattern is valid
+	if len(patches) == 0 {
+		return errors.New("no patches found; run this command from the module root")
+	}
+	tmp, err := os.MkdirTemp("", "stele-mutants-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(tmp) }()
+	all := make([]mutant, len(patches))
+	for i, patch := range patches {
+		if all[i], err = apply(patch, tmp); err != nil {
+			return fmt.Errorf("%s: %w", patch, err)
+		}
+	}
+	selected, err := choose(all)
+	if err != nil {
+		return err
+	}
+	if *baseline {
+		if err := checkBaseline(selected); err != nil {
+			return err
+		}
+	}
+	var failures []error
+	for _, m := range selected {
+		failures = append(failures, m.check())
+	}
+	return errors.Join(failures...)
+}
+
+// apply writes the patched files and their overlay description to a directory under tmp.
+func apply(patch, tmp string) (mutant, error) {
+	m := mutant{name: strings.TrimSuffix(filepath.Base(patch), ".patch")}
+	content, err := os.ReadFile(patch)
+	if err != nil {
+		return m, err
+	}
+	text, dir := string(content), filepath.Join(tmp, m.name)
+	tests := testsLine.FindStringSubmatch(text)
+	if tests == nil {
+		return m, errors.New(`missing "Tests:" line`)
+	}
+	m.packages, m.overlay = strings.Fields(tests[1]), filepath.Join(dir, "overlay.json")
+	replace := map[string]string{}
+	for _, match := range patchedFile.FindAllStringSubmatch(text, -1) {
+		source, err := os.ReadFile(match[1])
+		if err != nil {
+			return m, err
+		}
+		target := filepath.Join(dir, match[1])
+		if err := errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.WriteFile(target, source, 0o644)); err != nil {
+			return m, err
+		}
+		replace[match[1]] = target
+	}
+	git := exec.Command("git", "apply")
+	git.Dir, git.Stdin = dir, strings.NewReader(text)
+	git.Env = append(os.Environ(), "GIT_CEILING_DIRECTORIES="+tmp) // tmp may be inside a repository
+	if output, err := git.CombinedOutput(); err != nil {
+		return m, fmt.Errorf("git apply failed; update the patch to match the code: %w\n%s", err, output)
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		return m, err
+	}
+	return m, os.WriteFile(m.overlay, overlay, 0o644)
+}
+
+// choose returns the mutants that the command line selects.
+func choose(all []mutant) (selected []mutant, _ error) {
+	for _, name := range flag.Args() {
+		i := slices.IndexFunc(all, func(m mutant) bool { return m.name == name })
+		if i < 0 {
+			return nil, fmt.Errorf("test/mutants/%s.patch does not exist", name)
+		}
+		selected = append(selected, all[i])
+	}
+	if *turn >= 0 {
+		// Neighbours use the same suite, so spreading the selection evens out the run time.
+		for i := range 3 {
+			selected = append(selected, all[(*turn+i*len(all)/3)%len(all)])
+		}
+	}
+	if selected == nil {
+		return all, nil
+	}
+	return selected, nil
+}
+
+// checkBaseline fails if a package fails without a patch, because it would then appear to detect every mutant.
+func checkBaseline(mutants []mutant) error {
+	var packages []string
+	for _, m := range mutants {
+		packages = append(packages, m.packages...)
+	}
+	if output, err := goTest(packages...).CombinedOutput(); err != nil {
+		return fmt.Errorf("tests fail without a mutant: %w\n%s", err, output)
+	}
+	return nil
+}
+
+// check returns an error unless a test in one of the mutant's packages fails.
+func (m mutant) check() error {
+	start := time.Now()
+	for _, pkg := range m.packages {
+		cmd := goTest("-overlay", m.overlay, "-timeout=5m", pkg) // some mutants make a test hang
+		if pkg == "./test/sim/cluster" {
+			// The default seeds are too few for rare faults. -failfast stops at the first failing seed.
+			cmd = goTest("-overlay", m.overlay, "-timeout=1h", "-skip=^TestConsumer", pkg)
+			cmd.Env = append(cmd.Env, "SEEDS=200")
+		}
+		output, err := cmd.CombinedOutput()
+		if err == nil {
+			continue
+		}
+		failure := testFailure.Find(output)
+		if failure == nil {
+			return fmt.Errorf("%s: the tests of %s did not run: %w\n%s", m.name, pkg, err, output)
+		}
+		fmt.Printf("caught %-32s %4.0f s  %s  %s\n", m.name, time.Since(start).Seconds(), pkg, failure)
+		return nil
+	}
+	return fmt.Errorf("%s survived the tests of %s", m.name, strings.Join(m.packages, ", "))
+}
+
+func goTest(args ...string) *exec.Cmd {
+	cmd := exec.Command("go", append([]string{"test", "-count=1", "-vet=off", "-failfast"}, args...)...)
+	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=1ms") // failures are expected
+	return cmd
+}
