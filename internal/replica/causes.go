@@ -56,6 +56,10 @@ func electionCause(before, after *metadata.Image, a assignment) (reason ledger.R
 	if !slices.Contains(a.state.ISR, was.Leader) {
 		return ledger.LeaderUnavailable, fmt.Sprintf("broker %d is no longer in sync", was.Leader)
 	}
+	// Besides a preferred election, only a full disk moves leadership away from a live in-sync replica.
+	if a.state.Leader != a.state.Replicas[0] {
+		return ledger.LeaderUnavailable, fmt.Sprintf("broker %d has no disk space", was.Leader)
+	}
 	return ledger.PreferredElection, ""
 }
 
