@@ -212,6 +212,20 @@ func (l *lifecycle) unsupportedFeatures() []string {
 	return all
 }
 
+// othersCanServe reports whether other brokers exist and lead all replicated partitions. Otherwise a full broker must
+// stay ready: if all disks fill together, clients still need a broker through which to read and delete data.
+func (l *lifecycle) othersCanServe() bool {
+	image := l.image()
+	for _, topic := range image.Topics().All() {
+		for _, p := range topic.Partitions().All() {
+			if p.Leader == l.opts.NodeID && len(p.Replicas) > 1 {
+				return false
+			}
+		}
+	}
+	return image.Brokers().Len() > 1
+}
+
 // heartbeat sends one heartbeat and returns the delay before the next.
 func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done bool) {
 	interval := l.opts.HeartbeatInterval
@@ -265,8 +279,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	if response.IsFenced && l.State() == StateRunning {
 		l.setHealth("is fenced: its session with the controller expired")
-	} else if len(full) > 0 && l.image().Brokers().Len() > 1 {
-		// A single broker stays ready: clients have nowhere else to read or to delete data.
+	} else if len(full) > 0 && l.othersCanServe() {
 		l.setHealth("has a log directory that is down to log.dir.reserve.bytes; free disk space")
 	} else {
 		l.setHealth("")

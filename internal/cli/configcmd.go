@@ -103,7 +103,7 @@ func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, name
 func newConfigSet(e *env) *cobra.Command {
 	var target admin.ConfigTarget
 	var removals []string
-	var dryRun bool
+	var dryRun, force bool
 	cmd := &cobra.Command{
 		Use:   "set NAME=VALUE...",
 		Short: "Change settings, or reset them to their defaults",
@@ -121,6 +121,9 @@ func newConfigSet(e *env) *cobra.Command {
 			if len(changes) == 0 {
 				return usagef("config set: nothing to change: give NAME=VALUE or --delete NAME")
 			}
+			if err := confirmInternalChange(target.Topic, false, changes, force || dryRun); err != nil {
+				return err
+			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
 				if err := admin.CheckRemovals(ctx, adm, target, removals); err != nil {
 					return err
@@ -132,6 +135,7 @@ func newConfigSet(e *env) *cobra.Command {
 	configTargetFlags(&target, cmd)
 	cmd.Flags().StringArrayVar(&removals, "delete", nil, "setting to remove, by name; may be repeated")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "validate the change without applying it")
+	cmd.Flags().BoolVar(&force, "force", false, forceInternalUsage)
 	return cmd
 }
 

@@ -199,6 +199,7 @@ func (e *env) showTopic(view admin.Topic) error {
 func newTopicAlter(e *env) *cobra.Command {
 	var partitions int
 	var settings, removals []string
+	var force bool
 	cmd := &cobra.Command{
 		Use:   "alter TOPIC",
 		Short: "Add partitions, set or remove configuration",
@@ -214,6 +215,9 @@ func newTopicAlter(e *env) *cobra.Command {
 			if partitions == 0 && len(changes) == 0 {
 				return usagef("topic alter %s: nothing to change: give --partitions, --config or --delete-config",
 					topic)
+			}
+			if err := confirmInternalChange(topic, partitions > 0, changes, force); err != nil {
+				return err
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
 				if len(changes) > 0 {
@@ -240,6 +244,7 @@ func newTopicAlter(e *env) *cobra.Command {
 	cmd.Flags().IntVarP(&partitions, "partitions", "p", 0, "new total number of partitions; it can only grow")
 	cmd.Flags().StringArrayVarP(&settings, "config", "c", nil, "configuration to set, name=value; may be repeated")
 	cmd.Flags().StringArrayVar(&removals, "delete-config", nil, "configuration to remove, by name; may be repeated")
+	cmd.Flags().BoolVar(&force, "force", false, forceInternalUsage)
 	return cmd
 }
 
@@ -250,6 +255,19 @@ var internalTopicContent = map[string]string{
 	kafka.ShareTopic:        "the delivery state of every share group",
 	"__remote_log_metadata": "the index of all tiered segments",
 	kafka.EventTopic:        "the cluster's event history",
+}
+
+const forceInternalUsage = "confirm a change that can destroy the state in an internal topic"
+
+// confirmInternalChange requires --force to add partitions to an internal topic, which maps its keys to partitions that
+// lack their state, or to change its cleanup.policy, which lets retention delete that state.
+func confirmInternalChange(topic string, grow bool, changes []kadm.AlterConfig, force bool) error {
+	policy := slices.ContainsFunc(changes, func(c kadm.AlterConfig) bool { return c.Name == "cleanup.policy" })
+	if content, internal := internalTopicContent[topic]; internal && (grow || policy) && !force {
+		return usagef("%s is an internal topic: changing its partition count or cleanup.policy can destroy %s; "+
+			"pass --force to confirm", topic, content)
+	}
+	return nil
 }
 
 func newTopicDelete(e *env) *cobra.Command {

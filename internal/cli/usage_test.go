@@ -219,13 +219,18 @@ func TestAssignedWithoutCommit(t *testing.T) {
 	}
 }
 
-func TestDeletingAnInternalTopicNeedsConfirmation(t *testing.T) {
+func TestDestructiveChangesOfInternalTopicsNeedConfirmation(t *testing.T) {
 	t.Parallel()
-	var errs strings.Builder
-	code := execute(t.Context(), []string{
-		"topic", "delete", "orders", "__consumer_offsets", "-b", "127.0.0.1:1",
-	}, nil, io.Discard, &errs)
-	if code != exitUsage || !strings.Contains(errs.String(), "--force") {
-		t.Errorf("status %d, standard error %q", code, errs.String())
+	for _, command := range []string{
+		"topic delete orders __consumer_offsets",
+		"topic alter __consumer_offsets --partitions 60",
+		"topic alter __transaction_state --delete-config cleanup.policy",
+		"config set --topic __consumer_offsets cleanup.policy=delete",
+	} {
+		var errs strings.Builder
+		code := execute(t.Context(), strings.Fields(command+" -b 127.0.0.1:1"), nil, io.Discard, &errs)
+		if code != exitUsage || !strings.Contains(errs.String(), "--force") {
+			t.Errorf("%s: status %d, standard error %q", command, code, errs.String())
+		}
 	}
 }

@@ -1,8 +1,10 @@
 package config
 
+import "strings"
+
 // groupCoordinatorDefs are the settings of consumer, share and streams groups and of committed offsets.
 var groupCoordinatorDefs = []Def{
-	{Name: "group.consumer.assignors", Type: List, Default: new("uniform,range"), Check: oneOf("uniform", "range"), Doc: "Server-side assignors; the first is the default."},
+	{Name: "group.consumer.assignors", Type: List, Default: new("uniform,range"), Check: oneOf("uniform", "range", assignorPackage+"UniformAssignor", assignorPackage+"RangeAssignor"), Doc: "Server-side assignors; the first is the default."},
 	{Name: "group.consumer.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Doc: "Default of the group setting consumer.heartbeat.interval.ms."},
 	{Name: "group.consumer.max.heartbeat.interval.ms", Type: Int, Default: new("15000"), Check: atLeast(1), Doc: "Maximum value of the group setting consumer.heartbeat.interval.ms."},
 	{Name: "group.consumer.max.session.timeout.ms", Type: Int, Default: new("60000"), Check: atLeast(1), Doc: "Maximum value of the group setting consumer.session.timeout.ms."},
@@ -87,4 +89,15 @@ var transactionDefs = []Def{
 	{Name: "transaction.state.log.segment.bytes", Type: Int, Default: new("104857600"), Check: atLeast(1048576), Doc: "Segment size of __transaction_state."},
 	{Name: "transaction.two.phase.commit.enable", Type: Boolean, Default: new("false"), Support: unsupported("two-phase commit is not supported"), Doc: "Allow transactions without a time limit, for two-phase commit."},
 	{Name: "transactional.id.expiration.ms", Type: Int, Default: new("604800000"), Check: atLeast(1), Doc: "Idle time after which a transactional id expires."},
+}
+
+const assignorPackage = "org.apache.kafka.coordinator.group.assignor."
+
+// ConsumerAssignors returns group.consumer.assignors with Kafka's built-in class names replaced by their short names.
+func (b *Broker) ConsumerAssignors() (names []string) {
+	for _, name := range b.List("group.consumer.assignors") {
+		name = strings.TrimSuffix(strings.TrimPrefix(name, assignorPackage), "Assignor")
+		names = append(names, strings.ToLower(name))
+	}
+	return names
 }

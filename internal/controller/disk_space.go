@@ -67,3 +67,20 @@ func (o *op) relieveFullReplicas(id int32) {
 	})
 	o.add(recs...)
 }
+
+// placementCandidates returns the brokers that have disk space, or all brokers if fewer than factor of those are
+// active.
+func (o *op) placementCandidates(factor int) metadata.Map[int32, *metadata.BrokerRegistration] {
+	candidates, active := o.img.Brokers(), 0
+	for id, b := range o.img.Brokers().All() {
+		if k := o.c.contacts[id]; k != nil && len(k.fullDirs) >= max(1, len(b.Directories)) {
+			candidates = candidates.Delete(id)
+		} else if b.Active() && !b.AllCordoned() {
+			active++
+		}
+	}
+	if active < factor {
+		return o.img.Brokers()
+	}
+	return candidates
+}

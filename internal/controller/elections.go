@@ -126,7 +126,9 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 			return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name,
 				p.ID)
 		}
-		return errorf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is alive", topic.Name, p.ID)
+		return errorf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is on a live broker with its log directory "+
+			"online; restore one, or reassign the partition to another broker and elect again to restart it empty",
+			topic.Name, p.ID)
 	}
 	o.add(rec)
 	return nil

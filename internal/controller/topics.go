@@ -197,7 +197,7 @@ func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error
 }
 
 func (o *op) placeAll(partitions, factor int) ([][]int32, *Error) {
-	p := newPlacer(o.img.Brokers(), o.c.opt.Rand)
+	p := newPlacer(o.placementCandidates(factor), o.c.opt.Rand)
 	if err := p.check(factor); err != nil {
 		return nil, err
 	}

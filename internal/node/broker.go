@@ -54,8 +54,9 @@ func (n *Node) controllers() ([]broker.Controller, error) {
 	for _, addr := range servers {
 		controllers = append(controllers, broker.Controller{ID: -1, Addr: addr})
 	}
-	if len(controllers) == 0 && n.host != nil {
-		// The bound address, because the advertised one need not be reachable from this machine.
+	if len(voters) == 0 && n.host != nil && (len(servers) == 0 || n.host.Status().Voting) {
+		// A voter's own controller is always a candidate, even if the bootstrap list omits it.
+		// Use the bound address, because the advertised one need not be reachable from this machine.
 		own := n.server.Addr(n.config.ControllerListeners()[0].Name)
 		controllers = append(controllers, broker.Controller{ID: n.id, Addr: own.String()})
 	}
@@ -139,7 +140,7 @@ func (n *Node) startBroker() error {
 			RetentionCheckInterval: n.config.Duration("offsets.retention.check.interval.ms"), NewUUID: newMemberUUID,
 			Memory:            &shard.Memory{Max: n.memory().groups},
 			ConsumerMaxSize:   n.config.Int("group.consumer.max.size"),
-			ConsumerAssignors: n.config.List("group.consumer.assignors"),
+			ConsumerAssignors: n.config.ConsumerAssignors(),
 			NoUpgrade:         !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
 			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"),
 			ConsumerSettings:     consumerSettings(n.config, n.id),

@@ -328,7 +328,8 @@ func (n *Node) followMembership(ctx context.Context) {
 			retry, accepted = nil, false
 		default:
 			n.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
-				"must be running, and `stele cluster voters list` must show this node's directory")
+				"must be running, and `stele cluster voters list` must show this node's directory; if it shows "+
+				"another, empty this node's metadata directory and restart it")
 			if !accepted {
 				err = n.registerWithLeader(ctx)
 				accepted = err == nil && n.host.Committed().MetadataVersion() >= metadata.LevelControllerRecords

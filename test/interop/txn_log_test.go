@@ -347,7 +347,7 @@ func (w *txnWriter) dumped(t *testing.T, target target) {
 		}
 		_, last, _ := strings.Cut(out, "Dumping "+snapshots[len(snapshots)-1])
 		for id, sequence := range w.sequence {
-			open := "None"
+			var open string
 			if first, ok := w.first[id]; ok {
 				open = fmt.Sprintf("(Some|Optional\\w*)[\\[(]%d[\\])]", first)
 			} else {

@@ -71,11 +71,6 @@ func (c capabilities) all(g gap) bool {
 	return !slices.ContainsFunc(g.keys, func(k int16) bool { return !c[k] })
 }
 
-func (c capabilities) has(capability string) bool {
-	i := slices.IndexFunc(gaps, func(g gap) bool { return g.capability == capability })
-	return c.all(gaps[i])
-}
-
 // missing returns the gap that keeps a check from running on this target.
 func (c capabilities) missing(check string) (gap, bool) {
 	for _, g := range gaps {

@@ -43,6 +43,16 @@ func TestFullBrokerKeepsItsReserveAndHandsOverLeadership(t *testing.T) {
 			c.get("/readyz") != "ready\n" {
 			t.Errorf("space was freed: %+v, /readyz %q", p, c.get("/readyz"))
 		}
+		setFree(1_000_000, 2, 3)
+		for _, topic := range []string{"a", "b", "c", "d", "e"} {
+			c.autoCreate(topic)
+			if p := c.partitions(topic)[0]; p.Leader != 1 {
+				t.Errorf("a new partition was placed on a full broker: %+v", p)
+			}
+		}
+		if p := setFree(1_000_000, 1); p.Leader != 1 || c.get("/readyz") != "ready\n" {
+			t.Errorf("a full leader without a successor must stay ready: %+v, /readyz %q", p, c.get("/readyz"))
+		}
 	})
 }
 
@@ -82,5 +92,17 @@ func TestHugeCompressedRecordIsReadInBoundedMemory(t *testing.T) {
 		m := sized(900) // the limit applies to each record, not to the batch
 		m.Codec, m.keys = record.Zstd, 10
 		c.write(1, m)
+	})
+}
+
+func TestBuiltInAssignorsCanBeNamedByClass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, "group.consumer.assignors=org.apache.kafka.coordinator.group.assignor.RangeAssignor")
+		c.must(c.startWithTopic(1))
+		c.coordinators()
+		c.must(c.do(heartbeatRequest("g", "a")))
+		if name := c.describeGroup().AssignorName; name != "range" {
+			t.Errorf("assignor %q, want range", name)
+		}
 	})
 }
