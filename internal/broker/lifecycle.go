@@ -268,7 +268,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.rejected.Store(nil)
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
-		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,
+		l.logger.Info("broker fencing state changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,
 			"fenced", response.IsFenced)
 	}
 	if response.IsCaughtUp {

@@ -182,7 +182,8 @@ func (o *observer) fetch(ctx context.Context) error {
 	if response.ErrorCode != 0 {
 		err := kerr.ErrorForCode(response.ErrorCode)
 		if errors.Is(err, kerr.InconsistentClusterID) && !o.otherCluster.Swap(true) {
-			o.logger.Error("the controller has another cluster.id", "address", o.connAddr, "cluster", o.opts.ClusterID)
+			o.logger.Error("cluster.id mismatch with the controller", "address", o.connAddr,
+				"cluster", o.opts.ClusterID)
 		}
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 			return fatalf("this node may not fetch the metadata log: %v", err)

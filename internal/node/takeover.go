@@ -447,7 +447,8 @@ func (n *Node) takeOver() error {
 		return fmt.Errorf("data directory %s could not be taken over and is still Apache Kafka's: %w",
 			n.plan.MetadataDir, err)
 	}
-	n.logger.Info("taken over", "metadataDir", n.plan.MetadataDir, "backup", quorum.KeptQuorumState,
+	n.logger.Info("Kafka data directory taken over", "metadataDir", n.plan.MetadataDir,
+		"backup", quorum.KeptQuorumState,
 		"took", time.Since(started).Round(time.Millisecond).String())
 	for _, what := range t.kept {
 		n.logger.Warn("preserving Kafka data that this version does not support", "data", what)

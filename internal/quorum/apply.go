@@ -241,7 +241,7 @@ func (m *machine) activate(now time.Time) (bool, error) {
 		return false, err
 	}
 	m.active, m.term = true, m.node.term
-	m.log.Info("active controller", "epoch", m.term, "offset", m.replayed)
+	m.log.Info("became the active controller", "epoch", m.term, "offset", m.replayed)
 	err := m.proposeResult(m.controller.Activate(controller.At{Now: now, Next: m.replayed}, m.level), now)
 	m.begun = m.lastIndex
 	return true, err

@@ -343,7 +343,7 @@ func (c *Core) snapshotFinished(s snapshotOutcome) error {
 	}
 	now := c.o.Now()
 	c.snapshotter.list = append(slices.Clone(c.snapshotter.list), s.pos.snapshotID())
-	c.log.Info("metadata snapshot", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.pos.EndOffset,
+	c.log.Info("metadata snapshot written", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.pos.EndOffset,
 		"epoch", s.pos.Term, "took", now.Sub(s.started))
 	if err := c.snapshotter.retain(now); err != nil {
 		return err

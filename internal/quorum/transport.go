@@ -26,7 +26,7 @@ func (h *Host) Admit(peer Identity, messages ...*pb.Message) error {
 	return h.core.Admit(peer, messages...)
 }
 
-// Admit is Host.Admit.
+// Admit is the synchronous form of [Host.Admit].
 func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	voters := c.board.get().Voters
 	// Admit a leader or candidate that addresses this voter's raft ID: it may have been added while this voter was
@@ -77,7 +77,7 @@ func (h *Host) Unreachable(v Voter) error {
 	})
 }
 
-// Unreachable is Host.Unreachable.
+// Unreachable is the synchronous form of [Host.Unreachable].
 func (c *Core) Unreachable(v Voter) { c.node.raft.ReportUnreachable(raftIDOf(v)) }
 
 // SnapshotLost reports a failed snapshot transfer. Raft pauses replication to v until it knows the outcome.
@@ -88,7 +88,7 @@ func (h *Host) SnapshotLost(v Voter) error {
 	})
 }
 
-// SnapshotLost is Host.SnapshotLost.
+// SnapshotLost is the synchronous form of [Host.SnapshotLost].
 func (c *Core) SnapshotLost(v Voter) { c.node.raft.ReportSnapshot(raftIDOf(v), raft.SnapshotFailure) }
 
 // SnapshotDelivered reports a completed snapshot transfer, so that replication resumes even if v's raft response is
@@ -100,7 +100,7 @@ func (h *Host) SnapshotDelivered(v Voter) error {
 	})
 }
 
-// SnapshotDelivered is Host.SnapshotDelivered.
+// SnapshotDelivered is the synchronous form of [Host.SnapshotDelivered].
 func (c *Core) SnapshotDelivered(v Voter) {
 	c.node.raft.ReportSnapshot(raftIDOf(v), raft.SnapshotFinish)
 }
@@ -111,7 +111,7 @@ func (h *Host) VoterGone(v Voter) error {
 	return h.post(func() error { return h.core.VoterGone(v) })
 }
 
-// VoterGone is Host.VoterGone.
+// VoterGone is the synchronous form of [Host.VoterGone].
 func (c *Core) VoterGone(v Voter) error {
 	if c.node.leader != raftIDOf(v) {
 		return nil

@@ -31,7 +31,7 @@ type simQuorum struct {
 	voters  []*simVoter
 	network []*pb.Message
 	cut     map[[2]uint64]bool // ordered pairs that cannot talk
-	// history is what was committed, by index, as the first voter to apply it saw it.
+	// history holds the committed entries by index, as first applied by any voter.
 	history map[uint64][]byte
 	highest uint64
 }

@@ -707,7 +707,7 @@ func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, l
 		p.m.o.Logger.Warn("truncating below the high watermark: records that were acknowledged are lost", line...)
 		return
 	}
-	p.m.o.Logger.Info("truncating", line...)
+	p.m.o.Logger.Info("truncating to match the leader", line...)
 }
 
 // applyRange truncates or resets the log to fit the leader's offset range after OFFSET_OUT_OF_RANGE.

@@ -34,7 +34,7 @@ func (n *node) truncations() (all []string) {
 	for _, line := range strings.Split(n.logs.String(), "\n") {
 		from, to, leader := 0, 0, ""
 		at := strings.Index(line, " from=")
-		if !strings.Contains(line, "msg=truncating") || at < 0 {
+		if !strings.Contains(line, "truncating to match") || at < 0 {
 			continue
 		}
 		if _, err := fmt.Sscanf(line[at+1:], "from=%d to=%d", &from, &to); err != nil {

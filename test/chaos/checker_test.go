@@ -32,7 +32,7 @@ type checker struct {
 	also func(context.Context) []string
 }
 
-// seenLog is what was read of a partition, by offset.
+// seenLog holds the records read from a partition, by offset.
 type seenLog struct {
 	keys   []string // "" for an offset without a record
 	epochs []int32

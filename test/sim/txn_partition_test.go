@@ -26,7 +26,7 @@ type partition struct {
 	log     *log.Log // nil: there is no leader
 	epoch   int32
 	hw      int64
-	entries []entry // what was appended, by offset: the checker's copy
+	entries []entry // appended records, by offset: the checker's copy
 	waiting []func() (done bool)
 	// Callbacks for the partition's coordinator, if any.
 	elected, deposed, advanced func()

@@ -290,7 +290,7 @@ func (w *world) coordinates(node int) bool {
 	return p != nil && int(p.leader) == node
 }
 
-// offsetsLost is allLost for what was written to the offsets topic.
+// offsetsLost is like allLost, for the records of the offsets topic.
 func (w *world) offsetsLost(v *evidence) bool {
 	p, _ := w.offsets()
 	w.mu.Lock()
