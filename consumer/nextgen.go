@@ -23,7 +23,7 @@ type nextGen struct {
 	owned       map[[16]byte][]int32 // as of the last completed reconciliation step
 	ownedSent   bool                 // the coordinator has received owned
 	target      map[[16]byte][]int32
-	reconciling bool // target is not reached yet
+	reconciling bool // the member has not reached its target assignment
 }
 
 // runSession joins the group, then sends heartbeats and reconciles the assignment until the membership ends.

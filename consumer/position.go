@@ -54,7 +54,7 @@ type machine struct {
 	ahead  Position // next fetch position, after the buffered records
 	leader leaderAndEpoch
 	id     [16]byte // topic id, zero when unknown
-	// confirmed is how often the metadata repeated a leader epoch that is older than the position's.
+	// confirmed counts the metadata responses that repeated a leader epoch older than the position's.
 	confirmed int
 	described bool // metadata for the partition has been received
 	// rollback is the leader epoch that the cluster fell back to, until the position has been validated again. Epochs
@@ -439,7 +439,7 @@ type fetchResult struct {
 	err       error // the cause of codeNetworkException
 	code      int16
 	records   bool
-	next      Position // after the last batch, when there are records
+	next      Position // position after the last batch, if there are records
 	diverging Optional[Position]
 	preferred int32 // preferred read replica, or -1
 }

@@ -33,7 +33,7 @@ type EventReader struct {
 	topicID      [16]byte
 	offset       int64             // next offset to fetch from the topic
 	lastSequence map[string]int64  // the last sequence that was returned, by incarnation
-	groupOf      map[string]string // by actor; "" for one that was seen in several groups
+	groupOf      map[string]string // group by actor; "" if the actor is in several groups
 	Missing      error             // why the last call of Next could not read a broker or the topic
 }
 

@@ -29,7 +29,7 @@ type Explanation struct {
 	Partitions  []PartitionExplanation `json:"partitions"`
 	Verdict     string                 `json:"verdict"`
 	Remarks     []Remark               `json:"remarks"`
-	Events      []*ledger.Event        `json:"events"`         // of the group, its partitions, brokers and disks
+	Events      []*ledger.Event        `json:"events"`         // events of the group, its partitions, brokers and disks
 	Gaps        []string               `json:"gaps,omitempty"` // why events may be missing
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`

@@ -74,7 +74,7 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 			for _, one := range strings.Fields(strings.ReplaceAll(stringOrEmpty(setting.Value), ",", " ")) {
 				v := configuredVoter{-1, one}
 				if id, addr, ok := strings.Cut(one, "@"); ok {
-					n, _ := strconv.ParseInt(id, 10, 32) // the broker has checked it
+					n, _ := strconv.ParseInt(id, 10, 32) // already validated by the broker
 					v = configuredVoter{int32(n), addr}
 				}
 				voters = append(voters, v)

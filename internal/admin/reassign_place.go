@@ -24,7 +24,7 @@ type placer struct {
 	bytes    map[int32]int64 // planned bytes on each broker
 }
 
-// place plans the moves that bring all partitions of a layout to a goal.
+// place returns the replica moves needed for all partitions of the layout to meet the goal.
 func (l *Layout) place(goal PlacementGoal) ([]Move, error) {
 	p := &placer{Layout: l, count: map[int32]int{}, bytes: map[int32]int64{}}
 	for _, id := range slices.Sorted(maps.Keys(l.brokers)) {

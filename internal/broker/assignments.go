@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	assignmentsPerRequest = 2250 // as many as Kafka's brokers send
+	assignmentsPerRequest = 2250 // Kafka's limit for AssignReplicasToDirs
 	assignmentBackoff     = 100 * time.Millisecond
 	assignmentBackoffMax  = 10 * time.Second
 )

@@ -76,14 +76,14 @@ type Broker struct {
 	inSync      *isrChanges
 
 	image     atomic.Pointer[metadata.Image]
-	published chan struct{} // closed at the first publication
+	published chan struct{} // closed when the first image is published
 	shown     chan struct{} // closed once a published image has this incarnation unfenced
 	failed    chan error    // holds the first fatal error
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
 }
 
-// New makes a broker that has not started.
+// New returns a broker that is not yet started.
 func New(opts Options) *Broker {
 	if opts.Logger == nil {
 		opts.Logger = slog.Default()

@@ -30,13 +30,12 @@ var ErrNoController = errors.New("timed out waiting for an active controller")
 // connectTimeout limits one connection attempt. It is the default of socket.connection.setup.timeout.ms.
 const connectTimeout = 10 * time.Second
 
-// channel carries requests to the active controller: it finds it, keeps one
-// connection to it, and sends a request again after a disconnect or a
-// NOT_CONTROLLER. Safe for concurrent use.
+// channel sends requests to the active controller. It discovers the controller, keeps one connection to it, and retries
+// after a disconnect or NOT_CONTROLLER. It is safe for concurrent use.
 type channel struct {
 	nodeID int32
 	dialer wire.Dialer
-	target func() (addr string, changed <-chan struct{}) // the leader, as the observer knows it
+	target func() (addr string, changed <-chan struct{}) // quorum leader known to the observer
 	logger *slog.Logger
 
 	life    context.Context // ends when the channel is closed

@@ -22,11 +22,11 @@ const snapshotLimit = 1 << 30
 type imageBuilder struct {
 	image   *metadata.Image
 	open    *metadata.Delta // changes withheld by an open metadata transaction, or nil
-	begun   bool            // the first publication was made
+	begun   bool            // the first image has been published
 	publish func(image *metadata.Image, delta *metadata.Delta) error
 	// registered reports whether an image has this incarnation's registration.
 	registered func(*metadata.Image) bool
-	// followed is the newest image while nothing is published yet.
+	// followed is the latest image during catch-up, before the first one is published.
 	followed atomic.Pointer[metadata.Image]
 }
 
@@ -68,7 +68,7 @@ func (b *imageBuilder) apply(batches []record.Batch, highWatermark int64) error 
 	return b.publish(b.image, delta)
 }
 
-// begin makes the first publication, once the image has caught up.
+// begin publishes the first image once it has caught up with the high watermark.
 func (b *imageBuilder) begin(highWatermark int64) error {
 	if b.begun || b.image.Offset() < 0 || b.image.Offset()+1 < highWatermark {
 		return nil

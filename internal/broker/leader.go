@@ -44,7 +44,7 @@ type leaderEndpoint struct {
 
 	conn    *wire.Conn
 	session int32 // 0: none yet
-	epoch   int32 // of the next request in the session
+	epoch   int32 // session epoch of the next request
 	sent    map[kafka.TopicIDPartition]replica.FollowQuery
 	buf     []byte // response buffer, reused across fetches
 }
@@ -127,7 +127,7 @@ func (l *leaderEndpoint) Fetch(ctx context.Context, requested []replica.FollowQu
 	}
 	response := resp.(*kmsg.FetchResponse)
 	if len(response.Topics) == 0 {
-		l.buf = nil // an idle follower does not keep the megabytes that it needed to catch up
+		l.buf = nil // release the large catch-up buffer while idle
 	}
 	return l.handleResponse(response)
 }

@@ -49,9 +49,9 @@ func (s State) String() string {
 }
 
 const (
-	catchUpInterval  = 10 * time.Millisecond // heartbeats until the broker is caught up
-	shutdownInterval = 50 * time.Millisecond // first heartbeats of a controlled shutdown
-	registerInterval = 50 * time.Millisecond // between attempts to register, at first
+	catchUpInterval  = 10 * time.Millisecond // heartbeat interval until the broker has caught up
+	shutdownInterval = 50 * time.Millisecond // initial heartbeat interval of a controlled shutdown
+	registerInterval = 50 * time.Millisecond // initial backoff between registration attempts
 )
 
 // lifecycle runs registration and heartbeats, one request at a time. A state change triggers an immediate heartbeat.
@@ -115,10 +115,10 @@ func (l *lifecycle) beginShutdown() {
 	l.nudge()
 }
 
-// setOffline lists the log directories that failed since start.
+// setOffline records the log directories that have failed since startup.
 func (l *lifecycle) setOffline(dirs [][16]byte) { l.offline.Store(&dirs); l.nudge() }
 
-// setCordoned lists the log directories that take no new replicas.
+// setCordoned records the log directories that accept no new replicas.
 func (l *lifecycle) setCordoned(dirs [][16]byte) { l.cordoned.Store(&dirs); l.nudge() }
 
 // run registers and heartbeats until ctx ends or the controller has released

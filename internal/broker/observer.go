@@ -78,8 +78,8 @@ func (o *observer) leaderAddr() (addr string, changed <-chan struct{}) {
 	return known.addr, known.superseded
 }
 
-// run fetches until ctx ends. It returns an error only when going on could build
-// an image that differs from the quorum's; the process must then end.
+// run fetches until ctx ends. It returns an error only if continuing could build an image that diverges from the
+// quorum's; the process must then exit.
 func (o *observer) run(ctx context.Context) error {
 	defer o.disconnect()
 	var last string

@@ -14,12 +14,12 @@ import (
 // (KIP-730). Ids of an abandoned block are never used.
 type producerIDs struct {
 	allocate func(ctx context.Context) (start int64, count int32, err error)
-	wanted   chan struct{} // holds a token when Try has found no id
+	wanted   chan struct{} // signalled when Try finds no free id
 
 	mu       sync.Mutex
 	next     int64
 	end      int64         // exclusive
-	fetching chan struct{} // closed when the fetch under way has ended
+	fetching chan struct{} // closed when the in-flight allocation ends
 }
 
 // Next returns an id that was never handed out before. It waits for the

@@ -49,9 +49,9 @@ type TxnChannel struct {
 	broker       *Broker
 	coordinators *peers
 	markers      *peers
-	life         context.Context // ends with Close
+	life         context.Context // cancelled by Close
 	end          context.CancelFunc
-	sending      sync.WaitGroup // the batchers
+	sending      sync.WaitGroup // tracks the batcher goroutines
 
 	mu       sync.Mutex
 	batchers map[int32]*addBatcher

@@ -37,7 +37,7 @@ type produceOptions struct {
 // socket.request.max.bytes.
 const (
 	batchBytes     = 1 << 20
-	batchOverhead  = 4 << 10 // of a batch with one record, without its headers
+	batchOverhead  = 4 << 10 // overhead of a one-record batch, excluding record headers
 	defaultMaxLine = batchBytes - batchOverhead
 	maxLineLimit   = 96 << 20
 )

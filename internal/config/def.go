@@ -340,11 +340,11 @@ func TopicDef(name string) (*Def, bool) { d, ok := topicTable.byName[name]; retu
 // GroupDef returns the definition of a group setting.
 func GroupDef(name string) (*Def, bool) { d, ok := groupTable.byName[name]; return d, ok }
 
-// BrokerDefs returns all broker settings by name. The slice and its elements must not be changed.
+// BrokerDefs returns all broker settings, sorted by name. The caller must not modify them.
 func BrokerDefs() []*Def { return brokerTable.sorted }
 
-// TopicDefs returns all topic settings by name. The slice and its elements must not be changed.
+// TopicDefs returns all topic settings, sorted by name. The caller must not modify them.
 func TopicDefs() []*Def { return topicTable.sorted }
 
-// GroupDefs returns all group settings by name. The slice and its elements must not be changed.
+// GroupDefs returns all group settings, sorted by name. The caller must not modify them.
 func GroupDefs() []*Def { return groupTable.sorted }

@@ -33,7 +33,7 @@ type Options struct {
 	Rand *rand.Rand
 	// KRaftVersion is the level of kraft.version in the control records of a log that was taken over from Kafka.
 	KRaftVersion int16
-	// Supported finds a feature's range in this release; nil: metadata.SupportedFeature.
+	// Supported returns a feature's supported range. The default is metadata.SupportedFeature.
 	Supported func(name string) (metadata.Feature, bool)
 }
 

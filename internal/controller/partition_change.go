@@ -13,7 +13,7 @@ type election int8
 const (
 	// electOnline keeps a valid leader, and else takes the first valid replica.
 	electOnline election = iota
-	// electPreferred takes the first replica if it is valid, and else does as electOnline.
+	// electPreferred elects the first replica if it is valid, and otherwise falls back to electOnline.
 	electPreferred
 	// electUnclean is like electOnline but falls back to any live replica.
 	electUnclean

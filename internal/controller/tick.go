@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// schedules are the next times of periodic tasks; zero means never.
+// schedules holds the next run time of each periodic task; zero means never.
 type schedules struct {
 	noOp      time.Time
 	stale     time.Time
@@ -63,8 +63,8 @@ type Fenced struct {
 	Refused bool
 }
 
-// Tick does the first task that is due at at.Now. The caller calls again, after replaying the records,
-// while NextDeadline is not after now. The reply is a Fenced, or nil.
+// Tick runs the first task that is due at at.Now. The caller replays the records and repeats the call until
+// NextDeadline is in the future. The reply is a Fenced or nil.
 func (c *Controller) Tick(at At) Result {
 	o := c.begin(at)
 	now := at.Now

@@ -360,7 +360,7 @@ func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids 
 	return out
 }
 
-// GrownTopic is the outcome for one topic.
+// GrownTopic is the CreatePartitions result for one topic.
 type GrownTopic struct {
 	Name string
 	Err  *Error

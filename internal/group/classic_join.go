@@ -214,7 +214,7 @@ func (s *Shard) removePending(g *classicGroup, p *pendingMember) {
 	s.held.Add(-p.bytes())
 }
 
-// addMember adds a new member and parks its join.
+// addMember adds a new member and delays its JoinGroup response.
 func (s *Shard) addMember(now time.Time, g *classicGroup, id string, j *join, fx *Effects) {
 	if p := g.pending[id]; p != nil {
 		s.removePending(g, p)

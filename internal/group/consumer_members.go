@@ -183,7 +183,7 @@ func (s *Shard) fenceConsumer(now time.Time, group, member string, why departure
 	g := s.replicated.consumers[group]
 	m, ok := g.member(member)
 	if !ok && (g == nil || !g.members.Unsettled(member)) {
-		s.stopTimers(group, member) // its first record failed, or it left
+		s.stopTimers(group, member) // the member left, or its first write failed
 		return
 	}
 	timeout := s.consumerSettings(group).SessionTimeout

@@ -6,7 +6,7 @@ import "github.com/stelelog/stele/internal/kafka"
 // the member has owned since that epoch (KIP-1251).
 func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 	if c.generation < 0 && len(g.members.Newest()) == 0 {
-		return nil // an administrator
+		return nil // commit from an admin client or a standalone consumer
 	}
 	if c.transactional && c.generation < 0 && c.memberID == "" && c.instanceID == nil {
 		return nil // producers before KIP-447 send no group metadata

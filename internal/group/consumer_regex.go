@@ -51,7 +51,7 @@ var errRegexTooLarge = errors.New("the expression is too large")
 
 // checkRegex validates an expression without compiling it, so it is cheap enough for the shard's goroutine.
 func checkRegex(text string) error {
-	if len(text) > math.MaxInt16 { // it is part of a record's key
+	if len(text) > math.MaxInt16 { // the expression must fit in a record key
 		return errRegexTooLarge
 	}
 	if len(beyondASCII.FindAllStringIndex(text, maxBeyondASCII+1)) > maxBeyondASCII {

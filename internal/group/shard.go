@@ -24,7 +24,7 @@ type Config struct {
 	// MaxSize is the largest number of members of a group. Default 2147483647.
 	MaxSize int
 
-	// NewMemberJoinTimeout is how long a new member may be parked in its first join. Default 5 min.
+	// NewMemberJoinTimeout is the longest that a new member's first JoinGroup may wait. Default 5 min.
 	NewMemberJoinTimeout time.Duration
 
 	// OffsetMetadataMaxBytes is the longest metadata of a committed offset, counted in UTF-16 units as

@@ -105,7 +105,7 @@ type Log struct {
 	config atomic.Pointer[Config]
 	cur    atomic.Pointer[View]
 
-	recoveryPoint  atomic.Int64 // everything below is on disk; written under mu
+	recoveryPoint  atomic.Int64 // lower offsets are flushed; written under mu
 	cleanedTo      atomic.Int64 // the cleaner's checkpoint, -1 none
 	cleaningPaused atomic.Bool
 	retiring       atomic.Bool // segment deletion is not yet durable; keep checkpointing logStart

@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// restoreProducers sets the producer state to what it was at offset upTo, from the newest usable snapshot and the
-// batches after it.
+// restoreProducers rebuilds the producer state as of offset upTo from the newest usable snapshot and the batches after
+// it.
 func (l *Log) restoreProducers(upTo int64) error {
 	p, err := l.replayProducers(l.list.segs, l.stateOf, upTo, l.hw)
 	if err != nil {

@@ -169,7 +169,7 @@ func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first 
 	return nil
 }
 
-// installTail publishes a list that ends in tail.
+// installTail replaces the segments with kept followed by tail, the new active segment.
 func (l *Log) installTail(kept []*segment, tail *segment, st segmentState, first int64) {
 	l.setSegments(append(slices.Clip(kept), tail))
 	l.active = st

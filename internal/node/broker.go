@@ -98,7 +98,7 @@ func (n *Node) startBroker() error {
 		CheckpointInterval:              n.config.Duration("log.flush.offset.checkpoint.interval.ms"),
 		RetentionInterval:               n.config.Duration("log.retention.check.interval.ms"),
 		ProducerExpiryInterval:          n.config.Duration("producer.id.expiration.check.interval.ms"),
-		// 0 would be the default
+		// At least 1 ms, because zero selects the default.
 		InitialDelay:    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond),
 		TxnMaxTimeout:   n.config.Duration("transaction.max.timeout.ms"),
 		DirectoryFailed: n.directoryFailed,
@@ -347,7 +347,7 @@ func (n *Node) startLedgerWriter() {
 // newMemberUUID returns the random suffix of a member ID, a version 4 UUID.
 func newMemberUUID() string {
 	var b [16]byte
-	_, _ = rand.Read(b[:]) // it does not fail
+	_, _ = rand.Read(b[:]) // crypto/rand never fails
 	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

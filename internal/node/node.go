@@ -346,7 +346,7 @@ func (n *Node) Ready(ctx context.Context) error {
 func (n *Node) Stop() {
 	n.readiness.NotMet(readyStarted, "the node is stopping")
 	if n.stopLedgerWriter != nil {
-		n.stopLedgerWriter() // while the topic still has a leader
+		n.stopLedgerWriter() // flush events while their topic still has a leader
 	}
 	if n.broker != nil && n.config.Bool("controlled.shutdown.enable") {
 		if err := n.broker.ControlledShutdown(context.Background()); err != nil {

@@ -34,7 +34,7 @@ type machine struct {
 	// then.
 	active    bool
 	term      uint64 // term of activation
-	lastIndex uint64 // of the entry that ends at replayed
+	lastIndex uint64 // raft index of the last replayed entry
 	proposed  int    // entries proposed since the last drain
 	begun     uint64 // index of the last activation entry
 

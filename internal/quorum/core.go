@@ -36,13 +36,13 @@ type Core struct {
 	node        *node
 	machine     *machine
 	snapshotter *snapshotter
-	mirror      metadata.QuorumState // as last written
+	mirror      metadata.QuorumState // last content written to quorum-state
 	// nextTick is the time of the next raft tick.
 	nextTick time.Time
 	// Time of the next early campaign and number of attempts left; see scheduleCampaign.
 	nextCampaign  time.Time
 	campaignsLeft int
-	served        bool                  // it was active, or has followed a leader
+	served        bool                  // this node has been active or has followed a leader
 	change        *memberChange         // pending voter change, or nil
 	extraPeers    map[uint64]Voter      // peers seen before the voter set was known, by raft ID
 	voterTimes    map[uint64]voterTimes // other voters' activity in this term, by raft ID
@@ -383,7 +383,7 @@ func (c *Core) publish(changed bool) {
 	})
 }
 
-// writeMirror keeps quorum-state in step with raft's term, vote and leader.
+// writeMirror updates the quorum-state file with raft's term, vote and leader.
 func (c *Core) writeMirror() error {
 	q := metadata.QuorumState{LeaderID: c.leaderID(), LeaderEpoch: int32(c.node.term), VotedID: -1}
 	for _, v := range c.node.voters {

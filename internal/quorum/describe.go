@@ -46,7 +46,7 @@ func (h *Host) DescribeQuorum(
 				part.CurrentVoters = describeVoters(status, progress)
 				part.Observers = slices.DeleteFunc(h.core.observers.list(),
 					func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
-						// it has become a voter since
+						// Omit an observer that has become a voter.
 						return status.votes(Voter{VoterID: o.ReplicaID, VoterDirectoryID: o.ReplicaDirectoryID})
 					})
 				part.ErrorMessage = message(req.Version, nil)

@@ -112,7 +112,7 @@ type peerStatement struct {
 	past map[kafka.UUID]bool
 }
 
-// members is a set of voters without their endpoints, as text, for comparison.
+// members formats a voter set without its endpoints, for comparison.
 func members(voters []Voter) string {
 	var parts []string
 	for _, v := range voters {

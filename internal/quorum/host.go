@@ -95,7 +95,7 @@ type Host struct {
 	done   chan struct{}
 	start  sync.Once
 	once   sync.Once
-	failed error // why the loop ended; to be read after done
+	failed error // the loop's error; read it only after done is closed
 }
 
 // request is a Request with a blocked caller.
@@ -136,7 +136,7 @@ func Open(o Options) (*Host, error) {
 	return h, nil
 }
 
-// pause waits, unless the host is stopped meanwhile.
+// pause sleeps for d. It returns false if the host is stopped first.
 func (h *Host) pause(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -104,7 +104,7 @@ type kafkaReader struct {
 	KafkaLog
 	fs        vfs.FS
 	leader    leaderKind
-	since     uint64 // leaders of this epoch or an earlier one do not count
+	since     uint64 // leaders up to this epoch are ignored
 	bootstrap bool
 	delta     *metadata.Delta
 }
@@ -208,7 +208,7 @@ func (k *kafkaReader) format() error {
 	return err
 }
 
-// snapshot reads a snapshot as the beginning of the image.
+// snapshot loads a snapshot as the initial image.
 func (k *kafkaReader) snapshot(id SnapshotID) error {
 	name := filepath.Join(k.Dir, id.file())
 	err := k.file(name, func(rec metadata.Record) error { return k.delta.Replay(rec, id.EndOffset-1) })

@@ -24,7 +24,7 @@ type SnapshotRules struct {
 	BytesBetween   int64         // metadata.log.max.record.bytes.between.snapshots
 	MaxInterval    time.Duration // metadata.log.max.snapshot.interval.ms
 	RetentionBytes int64         // metadata.max.retention.bytes, log and snapshots together
-	Retention      time.Duration // metadata.max.retention.ms, by the age of what a snapshot holds
+	Retention      time.Duration // metadata.max.retention.ms, by the age of a snapshot's records
 	DeleteDelay    time.Duration // how long a retired snapshot stays as .deleted
 }
 
@@ -174,7 +174,7 @@ func (k *snapshotter) remove(id SnapshotID, now time.Time) error {
 	return nil
 }
 
-// grew counts bytes of the log that the newest snapshot does not hold.
+// grew adds n to the bytes appended since the latest snapshot.
 func (k *snapshotter) grew(n int) { k.bytes += int64(n) }
 
 // due reports whether a snapshot is needed because of size, age or a voter change.

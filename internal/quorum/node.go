@@ -78,7 +78,7 @@ func newNode(store *storage, c nodeConfig) (*node, error) {
 	return n, err
 }
 
-// guard turns raft's panics, which are how it reports storage that fails or contradicts itself, into errors.
+// guard converts raft's panics, which report failed or inconsistent storage, into errors.
 func guard(f func() error) (err error) {
 	defer func() {
 		p := recover()

@@ -87,7 +87,7 @@ func (s logShape) validate(at fetchPoint) verdict {
 			at.Epoch < oldest.Epoch:
 			return verdict{snapshot: &newest}
 		case at.Offset == oldest.EndOffset && at.Epoch == oldest.Epoch:
-			return verdict{} // the log need not hold a batch of that epoch any more
+			return verdict{} // that epoch's batches may already be deleted
 		}
 	}
 	if at.Offset == 0 && s.logStart == 0 {
@@ -293,7 +293,7 @@ func (o *observers) expire(now time.Time) {
 	}
 }
 
-// forget drops the list, when leadership is won or lost.
+// forget clears the observer list. It is called when leadership changes.
 func (o *observers) forget() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

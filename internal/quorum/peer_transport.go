@@ -216,7 +216,7 @@ func checkSameQuorum(ours *Status, stated []byte) error {
 // disk that has moved. It must be called before Attach.
 func (m *PeerTransport) CheckNoTwin(ctx context.Context, s *Status) error {
 	voter, ok := s.voter(m.o.Identity.NodeID)
-	if !ok || len(s.Voters) == 1 { // the copy of a single node is a cluster of its own
+	if !ok || len(s.Voters) == 1 { // a clone of a sole voter is a separate cluster
 		return nil
 	}
 	m.mu.Lock()
@@ -290,7 +290,7 @@ func (s Statement) Sender(from Identity) (v Voter, ok bool) {
 	return one[0], true
 }
 
-// request makes a request with those messages, which may be none.
+// request builds a peer request with zero or more raft messages.
 func (m *PeerTransport) request(messages [][]byte) *wire.QuorumPeerRequest {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -78,7 +78,7 @@ func (d *Download) Take(response *kmsg.FetchSnapshotResponse) (whole bool, err e
 	return false, nil
 }
 
-// Complete puts the whole file into the message.
+// Complete attaches the downloaded snapshot file to the raft message.
 func (d *Download) Complete(message *pb.Message) {
 	data := message.GetSnapshot().GetData()
 	message.Snapshot.Data = append(data[:len(data):len(data)], d.bytes...)

@@ -12,7 +12,7 @@ type Status struct {
 	// Leading is set on the leader. Active is set once it has also applied all earlier terms and committed its
 	// activation records.
 	Leading, Active bool
-	// HighWatermark is the offset below which all is committed and applied here, -1 while that is unknown.
+	// HighWatermark is the offset below which all records are committed and applied locally, or -1 if unknown.
 	HighWatermark int64
 	// Voters are the members as of the high watermark.
 	Voters []Voter

@@ -116,7 +116,7 @@ func openStorage(o storageOptions) (*storage, error) {
 	return s, nil
 }
 
-// load makes log and state agree and builds the table of runs.
+// load reconciles the log with raft-state and builds the table that maps raft indexes to offsets.
 func (s *storage) load() error {
 	end := s.endOffset()
 	if end < s.state.snapshot.EndOffset && s.state.commit > s.state.snapshot.Index {

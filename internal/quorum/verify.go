@@ -80,7 +80,7 @@ func (v *logVerifier) state() (*state, error) {
 	return &st, nil
 }
 
-// fits compares raft-state with the log.
+// fits checks that raft-state is consistent with the log.
 func (v *logVerifier) fits(st *state) {
 	switch {
 	case v.next >= 0 && v.next < st.snapshot.EndOffset && st.commit > st.snapshot.Index:

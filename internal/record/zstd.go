@@ -143,7 +143,7 @@ var zstdReaders = sync.Pool{New: func() any {
 	dec, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 		zstd.WithDecoderMaxWindow(zstdMaxWindow))
 	if err != nil {
-		panic(fmt.Sprintf("zstd decoder: %v", err)) // its options are constants
+		panic(fmt.Sprintf("zstd decoder: %v", err)) // unreachable: the options are constant
 	}
 	return &zstdReader{dec: dec}
 }}
@@ -267,7 +267,7 @@ func acquireZstdWriter(level int) *zstdWriter {
 		zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true), zstd.WithZeroFrames(true),
 		zstd.WithWindowSize(zstdWrittenWindow))
 	if err != nil {
-		panic(fmt.Sprintf("zstd encoder of level %d: %v", level, err)) // its options are constants
+		panic(fmt.Sprintf("zstd encoder of level %d: %v", level, err)) // unreachable: the options are constant
 	}
 	return &zstdWriter{Encoder: enc, level: l}
 }

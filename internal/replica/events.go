@@ -23,7 +23,7 @@ type Events struct {
 	fenced    atomic.Int64
 	unknown   atomic.Int64
 	unclean   atomic.Int64
-	truncated [2]atomic.Int64 // above and below the high watermark
+	truncated [2]atomic.Int64 // offsets truncated above and below the high watermark
 	logs      [log.EventHeldByFuture + 1]atomic.Int64
 }
 

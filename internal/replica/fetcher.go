@@ -155,7 +155,7 @@ type fetcher struct {
 
 	mu            sync.Mutex
 	parts         map[*Partition]*fetchState
-	wake          chan struct{} // holds a token when parts has changed
+	wake          chan struct{} // signalled when parts changes
 	interval      time.Duration // backoff after the last failed request
 	lastError     string        // last logged request error
 	rotation      int           // index of the first partition in the next request

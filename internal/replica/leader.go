@@ -28,7 +28,7 @@ type FollowQuery struct {
 	TopicID   kafka.UUID
 	Partition int32
 	core.FollowPosition
-	LogStart int64 // of the follower's log
+	LogStart int64 // log start offset of the follower
 }
 
 // Followed is one partition of the response to a follower's fetch.
@@ -36,7 +36,7 @@ type Followed struct {
 	TopicID   kafka.UUID
 	Partition int32
 	core.FollowResponse
-	DivergingEpoch core.OffsetAndEpoch // with Diverging
+	DivergingEpoch core.OffsetAndEpoch // valid if Diverging is set
 	HighWatermark  int64               // the leader's, -1 unknown
 	LogStart       int64               // the leader's, -1 unknown
 	Records        []byte              // raw batches; the last may be partial

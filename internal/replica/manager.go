@@ -239,7 +239,7 @@ func (m *Manager) PartitionByID(id kafka.UUID, partition int32) (*Partition, err
 	return m.find("", id, partition)
 }
 
-// find finds a partition by name, by id, or by name with its id checked.
+// find looks up a partition by topic name or id. If both are given, they must match.
 func (m *Manager) find(topic string, id kafka.UUID, partition int32) (*Partition, error) {
 	m.mu.RLock()
 	var p *Partition

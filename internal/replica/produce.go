@@ -188,7 +188,7 @@ func (a *pendingAck) reached() (done bool, err error) {
 func (d *DelayedProduce) park(timeout time.Duration) {
 	d.open = len(d.pending)
 	d.done = make(chan struct{})
-	// The timer starts last, so it never finds a watch that is yet to be added.
+	// The timer starts last, so that it cannot fire before all watches are registered.
 	if !d.m.purgatory.enter() {
 		for _, a := range d.pending {
 			a.result.settle(core.ErrTimedOut)

@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 )
 
-// shortRetention is the time between two runs of retention while a disk is nearly full.
+// shortRetention is the retention check interval while a disk is nearly full.
 const shortRetention = 5 * time.Second
 
 // schedule runs the periodic tasks: checkpoints, retention, delayed deletions, flushes and ISR shrinking.

@@ -11,9 +11,9 @@ import (
 // BrokerTopicMetrics.
 type Traffic struct {
 	RecordsIn, BytesIn int64 // appended, excluding duplicates
-	BytesRejected      int64 // of batches that were not appended
-	BytesOut           int64 // given to consumers
-	BytesOutFollowers  int64 // given to followers
+	BytesRejected      int64 // bytes of rejected batches
+	BytesOut           int64 // bytes sent to consumers
+	BytesOutFollowers  int64 // bytes sent to followers
 	Produces           int64
 	ProducesFailed     int64
 	Fetches            int64 // by consumers

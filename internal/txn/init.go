@@ -6,7 +6,7 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// An InitRequest asks for the producer id and epoch of a transactional id.
+// An InitRequest is an InitProducerId request for a transactional id.
 type InitRequest struct {
 	ID            string
 	TimeoutMs     int32

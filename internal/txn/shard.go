@@ -9,7 +9,7 @@ import (
 
 // Config configures a Shard. A zero duration selects its default.
 type Config struct {
-	// MaxTimeout is the largest transaction.timeout.ms that a producer may ask for. Default 15 min.
+	// MaxTimeout is the largest transaction.timeout.ms that a producer may request. Default 15 min.
 	MaxTimeout time.Duration
 
 	// IDExpiration is how long an unused transactional id is kept. Default 7 days.

@@ -249,7 +249,7 @@ func TestE013_killed(t *testing.T) {
 	}
 }
 
-// TestE014_reigns_without_data: after two restarts without writes, the first empty epoch resolves to the last record's
+// E-014: after two restarts without writes, the first empty epoch resolves to the last record's
 // epoch and the current one to itself, both ending at 20. ListOffsets for the latest offset returns the leader's epoch,
 // not the last batch's (E-033).
 func TestE014_E033_epochs_without_data(t *testing.T) {

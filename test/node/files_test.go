@@ -26,7 +26,7 @@ func hexOf(t testing.TB, path string) string {
 	return hex.EncodeToString(b)
 }
 
-// TestFiles covers what one node has on disk after a clean stop.
+// This test checks the files of one node after a clean shutdown.
 //
 // S-021: after one batch of 83 bytes the log has 83 bytes, the index none, the time index one entry, and a
 // snapshot without producers stands at 2; no transaction index; partition.metadata has no final newline, the

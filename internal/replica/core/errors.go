@@ -13,8 +13,8 @@ var (
 	ErrUnknownTopicID = errors.New("unknown topic id")
 	// ErrNotEnoughReplicas: acks=all, and the committed ISR is smaller than min.insync.replicas. Nothing was written.
 	ErrNotEnoughReplicas = errors.New("fewer in-sync replicas than min.insync.replicas")
-	// ErrNotEnoughReplicasAfterAppend: the record was written and replicated, but the ISR has fallen below
-	// min.insync.replicas meanwhile. The record stays.
+	// ErrNotEnoughReplicasAfterAppend: the record was replicated, but the ISR has since shrunk below
+	// min.insync.replicas. The record remains in the log.
 	ErrNotEnoughReplicasAfterAppend = errors.New("in-sync replicas fell below min.insync.replicas after the append")
 	// ErrInvalidRequiredAcks: acks is none of -1, 0, 1.
 	ErrInvalidRequiredAcks = errors.New("required acks must be -1, 0 or 1")

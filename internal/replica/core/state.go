@@ -82,7 +82,7 @@ type Positions struct {
 // Progress is the leader's view of one follower.
 type Progress struct {
 	ID          int32
-	BrokerEpoch int64 // of the process that fetched last, -1 unknown
+	BrokerEpoch int64 // broker epoch of the last fetch, -1 if unknown
 	End         int64 // log end offset as of its last fetch, -1 unknown: it then holds back the high watermark
 	LogStart    int64 // log start offset as of its last fetch, -1 unknown
 	// LastCaughtUp is when the replica was last known to hold everything the leader had. Zero: never.
@@ -102,7 +102,7 @@ func (p *Progress) caughtUp(leaderEnd int64, now time.Time, lag time.Duration) b
 
 // BrokerStatus is a broker's state in the cluster metadata.
 type BrokerStatus struct {
-	Epoch        int64 // of its registration
+	Epoch        int64 // broker epoch
 	Fenced       bool
 	ShuttingDown bool
 	Rack         string // "" none
