@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -66,10 +67,9 @@ func startNode() (broker string, stop func(), err error) {
 	if err != nil {
 		return "", nil, err
 	}
-	stele := filepath.Join(dir, "stele")
-	if out, err := exec.Command("go", "build", "-o", stele,
-		"github.com/stelelog/stele/cmd/stele").CombinedOutput(); err != nil {
-		return "", nil, fmt.Errorf("building stele: %w\n%s", err, out)
+	stele, err := harness.Binary()
+	if err != nil {
+		return "", nil, err
 	}
 	cmd := exec.Command(stele, "serve", "--log-format", "json", "--data-dir", filepath.Join(dir, "data"), "--set",
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen=")

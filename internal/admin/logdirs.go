@@ -24,7 +24,7 @@ type LogDir struct {
 	Usable int64  `json:"usableBytes"`
 	Size   int64  `json:"sizeBytes"`
 	// DiskSpace is set if the volume is filling or nearly full.
-	DiskSpace *wire.DiskSpace `json:"room,omitempty"`
+	DiskSpace *wire.DiskSpace `json:"diskSpace,omitempty"`
 	Replicas  []Replica       `json:"replicas"`
 }
 

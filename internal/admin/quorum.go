@@ -14,7 +14,7 @@ import (
 
 // Roles reported for probed controllers when none is active.
 const (
-	roleReachable = "answers"
+	roleReachable = "reachable"
 	roleMissing   = "missing"
 )
 

@@ -212,13 +212,13 @@ func (l *lifecycle) unsupportedFeatures() []string {
 	return all
 }
 
-// othersCanServe reports whether other brokers exist and lead all replicated partitions. Otherwise a full broker must
+// othersCanServe reports whether other brokers exist and this one leads no partition. Otherwise a full broker must
 // stay ready: if all disks fill together, clients still need a broker through which to read and delete data.
 func (l *lifecycle) othersCanServe() bool {
 	image := l.image()
 	for _, topic := range image.Topics().All() {
 		for _, p := range topic.Partitions().All() {
-			if p.Leader == l.opts.NodeID && len(p.Replicas) > 1 {
+			if p.Leader == l.opts.NodeID {
 				return false
 			}
 		}

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/stelelog/stele/internal/kafka"
@@ -68,18 +69,22 @@ func (o *op) relieveFullReplicas(id int32) {
 	o.add(recs...)
 }
 
-// placementCandidates returns the brokers that have disk space, or all brokers if fewer than factor of those are
-// active.
+// placementCandidates returns the brokers that have disk space. It returns all brokers if too few of those are active,
+// or if they would span fewer racks: a full disk is temporary, but a placement is not.
 func (o *op) placementCandidates(factor int) metadata.Map[int32, *metadata.BrokerRegistration] {
 	candidates, active := o.img.Brokers(), 0
+	racks, racksWithSpace := map[string]bool{}, map[string]bool{}
 	for id, b := range o.img.Brokers().All() {
+		rack := *cmp.Or(b.Rack, new(""))
+		racks[rack] = true
 		if k := o.c.contacts[id]; k != nil && len(k.fullDirs) >= max(1, len(b.Directories)) {
 			candidates = candidates.Delete(id)
 		} else if b.Active() && !b.AllCordoned() {
 			active++
+			racksWithSpace[rack] = true
 		}
 	}
-	if active < factor {
+	if active < factor || len(racksWithSpace) < min(factor, len(racks)) {
 		return o.img.Brokers()
 	}
 	return candidates

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // Upper bounds of the size classes of a budget, in bytes. The medium class covers a Produce request with one batch of
@@ -116,7 +118,7 @@ func (g *grant) take(ctx context.Context, n int64, check func() error) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	var err error
-	for interval := pollInterval; err == nil; interval = min(2*interval, peerCheck) {
+	for interval := pollInterval; err == nil; interval = backoff.Next(interval, pollInterval, peerCheck) {
 		ticker.Reset(interval)
 		l.preempt(n)
 		select {

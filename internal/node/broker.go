@@ -54,8 +54,8 @@ func (n *Node) controllers() ([]broker.Controller, error) {
 	for _, addr := range servers {
 		controllers = append(controllers, broker.Controller{ID: -1, Addr: addr})
 	}
-	if len(voters) == 0 && n.host != nil && (len(servers) == 0 || n.host.Status().Voting) {
-		// A voter's own controller is always a candidate, even if the bootstrap list omits it.
+	if len(voters) == 0 && n.host != nil {
+		// The node's own controller is always a candidate, even if the bootstrap list omits it.
 		// Use the bound address, because the advertised one need not be reachable from this machine.
 		own := n.server.Addr(n.config.ControllerListeners()[0].Name)
 		controllers = append(controllers, broker.Controller{ID: n.id, Addr: own.String()})

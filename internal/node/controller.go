@@ -261,7 +261,7 @@ func (n *Node) startQuorum(ctx context.Context) error {
 	}
 	n.host = host
 	if len(voters) == 0 {
-		n.logger.Warn(n.voteAdvice())
+		n.logger.Info("controller started without a vote", "advice", n.voteAdvice())
 	}
 	n.readiness.NotMet(readyVoter, n.voteAdvice())
 	n.peers.Attach(host)

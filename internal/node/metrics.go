@@ -229,7 +229,7 @@ var (
 		"")
 	metricDirUsable = nodeMetrics.Gauge("stele_log_dir_usable_bytes", "Free bytes on the log directory's volume.",
 		"")
-	metricDirLevel = nodeMetrics.Gauge("stele_log_dir_room_level",
+	metricDirLevel = nodeMetrics.Gauge("stele_log_dir_space_level",
 		"Disk space level of the log directory: 0 plenty, 1 filling, 2 soft limit, 3 reserve.", "")
 	metricDirFillRate = nodeMetrics.Gauge("stele_log_dir_fill_bytes_per_second",
 		"Fill rate of the log directory's volume; negative while space is freed, absent if unknown.", "")

@@ -98,8 +98,8 @@ func diskSpaceOf(t *testing.T, n *node, dir string) (level string, growing []str
 	}
 	var view struct {
 		LogDirs []struct {
-			Dir  string
-			Room *struct {
+			Dir       string
+			DiskSpace *struct {
 				Level   string
 				Growing []struct{ Topic string }
 			}
@@ -112,13 +112,13 @@ func diskSpaceOf(t *testing.T, n *node, dir string) (level string, growing []str
 		if d.Dir != dir {
 			continue
 		}
-		if d.Room == nil {
+		if d.DiskSpace == nil {
 			return "plenty", nil
 		}
-		for _, g := range d.Room.Growing {
+		for _, g := range d.DiskSpace.Growing {
 			growing = append(growing, g.Topic)
 		}
-		return d.Room.Level, growing
+		return d.DiskSpace.Level, growing
 	}
 	t.Fatalf("%s is not described: %s", dir, out)
 	return "", nil

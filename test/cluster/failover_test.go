@@ -298,7 +298,7 @@ func TestDescribeToleratesHungBroker(t *testing.T) {
 	tr.stop(1)
 	tr.stop(2)
 	if r := runAt(addr, "", "cluster", "quorum"); r.status != 1 || !strings.Contains(r.err, "describe the quorum: ") ||
-		strings.Count(r.out, "missing") != 2 || strings.Count(r.out, "answers") != 1 {
+		strings.Count(r.out, "missing") != 2 || strings.Count(r.out, " reachable") != 1 {
 		t.Errorf("cluster quorum without a majority: status %d\n%s\n%s", r.status, r.out, r.err)
 	}
 }

@@ -1,3 +1,2 @@
-// Package lint holds no code: its tests read the whole tree and hold it to the
-// house's own laws, so that a direction or a habit cannot rot unseen.
+// Package lint tests the repository's own rules: import order, purity of the state machines, and source conventions.
 package lint

@@ -25,7 +25,7 @@ type rule struct {
 func isTest(path string) bool { return strings.HasSuffix(path, "_test.go") }
 
 func under(path string, dirs ...string) bool {
-	return slices.ContainsFunc(dirs, func(room string) bool { return strings.HasPrefix(path, room+"/") })
+	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(path, dir+"/") })
 }
 
 // pure reports whether a file belongs to a package that must be deterministic and free of IO.
@@ -36,25 +36,25 @@ func pure(path string) bool {
 
 var rules = []rule{
 	{
-		name:    "clock in a pure room",
+		name:    "clock in a pure package",
 		pattern: regexp.MustCompile(`\btime\.(Now|Since|Until|After|AfterFunc|NewTimer|NewTicker|Tick)\b`),
 		in:      pure,
 		instead: "take `now time.Time` as an argument; deadlines are data (NextDeadline, Tick)",
 	},
 	{
-		name:    "goroutine in a pure room",
+		name:    "goroutine in a pure package",
 		pattern: regexp.MustCompile(`^\s*go (func\b|[a-zA-Z_.]+\()|\.Go\(`),
 		in:      pure,
 		instead: "return effects and let the runtime around the state machine do the IO",
 	},
 	{
-		name:    "chance in a pure room",
+		name:    "randomness in a pure package",
 		pattern: regexp.MustCompile(`(^|[^.\w])rand\.(Int|Uint|Float|Norm|Exp|Perm|Shuffle|N\b|Read|Text)\w*`),
 		in:      pure,
 		instead: "draw from the *rand.Rand in the options, so that a seed replays the run",
 	},
 	{
-		name:    "operating system in a pure room",
+		name:    "operating system in a pure package",
 		pattern: regexp.MustCompile(`^\s*(import )?(_ )?"(os|os/.*|syscall|golang.org/x/sys/.*)"`),
 		// reads which bug is planted
 		in:      pure,
