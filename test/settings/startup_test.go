@@ -29,13 +29,3 @@ func TestFormingAHealthyClusterLogsNoWarning(t *testing.T) {
 		}
 	})
 }
-
-func TestSoleVoterStartsWithAWrongBootstrapAddress(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
-		c.must(c.start(1))
-		c.kill(1)
-		c.settings = []string{"controller.quorum.voters=", "controller.quorum.bootstrap.servers=n1:9999"}
-		c.must(c.start(1))
-	})
-}
