@@ -129,14 +129,14 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 		}
 		return name
 	}
-	cut := func(n int) func([]byte) []byte { return func(b []byte) []byte { return b[:len(b)-n] } }
+	truncate := func(n int) func([]byte) []byte { return func(b []byte) []byte { return b[:len(b)-n] } }
 	replace := func(old, with string) func([]byte) []byte {
 		return func(b []byte) []byte { return bytes.Replace(b, []byte(old), []byte(with), 1) }
 	}
 	for _, c := range []struct {
 		from, file string
 		damage     func([]byte) []byte
-		says       string
+		wantText   string
 	}{
 		// wrong last sequence with a valid checksum
 		{kafkas, "idempotent-0/00000000000000000021.snapshot", func(b []byte) []byte {
@@ -144,7 +144,7 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 			binary.BigEndian.PutUint32(b[2:], crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)))
 			return b
 		}, "sequence"},
-		{kafkas, "transactions-0/00000000000000000000.txnindex", cut(34), "is missing"},
+		{kafkas, "transactions-0/00000000000000000000.txnindex", truncate(34), "is missing"},
 		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte {
 			b[25]--
 			b[33]--
@@ -157,13 +157,13 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 			binary.BigEndian.PutUint32(b[2:], crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)))
 			return b
 		}, "open transaction"},
-		{kafkas, snapshot(kafkas), cut(1), ""},
+		{kafkas, snapshot(kafkas), truncate(1), ""},
 		{kafkas, "meta.properties", replace("node.id=", "node.no="), "node.id"},
 		{kafkas, "replication-offset-checkpoint", replace("codecs 0 100", "codecs 0 101"), "log ends at 100"},
 		{kafkas, "recovery-point-offset-checkpoint", replace("\n", "1\n"), "corrupt"},
-		{kafkas, "__cluster_metadata-0/quorum-state", cut(1), "unexpected end"},
-		{steles, "__cluster_metadata-0/raft-state", cut(1), "checksum"},
-		{steles, "bootstrap.checkpoint", cut(1), ""},
+		{kafkas, "__cluster_metadata-0/quorum-state", truncate(1), "unexpected end"},
+		{steles, "__cluster_metadata-0/raft-state", truncate(1), "checksum"},
+		{steles, "bootstrap.checkpoint", truncate(1), ""},
 		{steles, snapshot(steles), func([]byte) []byte { // a snapshot of another image
 			data, err := os.ReadFile(filepath.Join(kafkas, snapshot(kafkas)))
 			if err != nil {
@@ -188,8 +188,8 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r := local("log", "verify", dir); r.status != 1 || !strings.Contains(r.out, path+":") ||
-			!strings.Contains(r.out, c.says) {
-			t.Errorf("%s: status %d, no %q in\n%s", c.file, r.status, c.says, r.out)
+			!strings.Contains(r.out, c.wantText) {
+			t.Errorf("%s: status %d, no %q in\n%s", c.file, r.status, c.wantText, r.out)
 		}
 	}
 	for _, dir := range []string{kafkas, steles} {

@@ -32,7 +32,7 @@ var limits = map[string]map[string]limit{
 		"write-partition": {"ConsoleProducer has no option for the partition", "record 0: partition"},
 		"write-timestamp": {"ConsoleProducer has no option for the timestamp", errCannot.Error()},
 		"large-refused": {
-			"ConsoleProducer says nothing of a record that the broker refuses for its size",
+			"ConsoleProducer does not report that the broker rejected an oversized record",
 			"was taken, says the client",
 		},
 		"admin-*":      {"the console tools are two; Kafka's other tools are TestTools", errCannot.Error()},
@@ -71,7 +71,7 @@ var limits = map[string]map[string]limit{
 		"transaction-commit":        {"stele produce has no transactions", errCannot.Error()},
 		"transaction-abort":         {"stele produce has no transactions", errCannot.Error()},
 		"rebalance-consumer":        {"stele consume takes part in classic groups only", errCannot.Error()},
-		"admin-alter-configs":       {"stele config changes what it is told and leaves the rest", errCannot.Error()},
+		"admin-alter-configs":       {"stele config supports only incremental changes", errCannot.Error()},
 		"admin-delete-records":      {"stele has no command that deletes records", errCannot.Error()},
 		"admin-delete-group-offset": {"stele has no command that deletes single commits", errCannot.Error()},
 	},
@@ -152,10 +152,10 @@ func (s *suite) check(t *testing.T, c client, scenario string, f func(ctx contex
 			results.add(c.name(), scenario, false)
 		}
 	case limited && err == nil:
-		t.Errorf("%s %s: the table of limits says that it cannot (%s), but it can", c.name(), scenario, l.why)
+		t.Errorf("%s %s: passed, but is listed as a client limitation (%s)", c.name(), scenario, l.why)
 		results.add(c.name(), scenario, false)
 	case limited && !strings.Contains(err.Error(), l.errorText):
-		t.Errorf("%s %s: failed in another way than the table of limits says (%q): %v", c.name(), scenario, l.errorText,
+		t.Errorf("%s %s: want the listed error %q, got: %v", c.name(), scenario, l.errorText,
 			err)
 		results.add(c.name(), scenario, false)
 	case limited:

@@ -22,7 +22,7 @@ import (
 // after a truncation.
 func TestKAFKA19902(t *testing.T) {
 	s := incident(t, 3, 1)
-	java, told := s.jvm(), []string{}
+	java, transcript := s.jvm(), []string{}
 	apps := []*application{
 		s.application(java, "java-bare", "orders", commitsBare),
 		s.application(java, "java-epochs", "orders", commitsEpochs),
@@ -37,18 +37,21 @@ func TestKAFKA19902(t *testing.T) {
 			a.readsOnce(last)
 			records, resets := a.delivered()
 			records, resets = records[len(before):], resets[len(known):]
-			told = append(told, fmt.Sprintf("%-11s read %d to %d %v\n", a.group, records[0].Offset, last.Offset,
-				resets))
+			transcript = append(transcript,
+				fmt.Sprintf("%-11s read %d to %d %v\n", a.group, records[0].Offset, last.Offset,
+					resets))
 			if records[0].Offset != from[i] || int64(len(records)) != last.Offset+1-from[i] {
 				t.Errorf("%s read %d records from %d on, not those from %d to %d", a.group, len(records),
 					records[0].Offset, from[i], last.Offset)
 			}
 			if a.java == nil && (len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause) {
-				t.Errorf("%s was told %v, not %q", a.group, resets, cause)
+				t.Errorf("%s received the reset events %v, want cause %q", a.group, resets, cause)
 			}
 		}
 	}
-	says := func(command string, words ...string) { told = append(told, s.awaitOutput(command, words...)) }
+	expectOutput := func(command string, words ...string) {
+		transcript = append(transcript, s.awaitOutput(command, words...))
+	}
 	s.awaitOutput("events") // events are retained from now on
 	s.skew = -2 * time.Hour
 	restart(s.write("orders", 0, 100), consumer.CauseNoCommit, 0, 0, 0, 0)
@@ -58,8 +61,8 @@ func TestKAFKA19902(t *testing.T) {
 		s.kill(id)
 		s.start(id)
 	}
-	says("group explain java-epochs", "all is well")
-	says("group explain java-bare", "unchecked")
+	expectOutput("group explain java-epochs", "all is well")
+	expectOutput("group explain java-bare", "unchecked")
 	restart(s.write("orders", 0, 50), "", 100, 100, 100, 100)
 
 	// Retention resets every consumer, regardless of the committed epoch.
@@ -67,7 +70,7 @@ func TestKAFKA19902(t *testing.T) {
 	s.retainAnHour("orders", 200)
 	s.skew = 0
 	last := s.write("orders", 0, 700)
-	says("group explain java-epochs", "50 records from 150 to 199 were deleted", "offset 150 was deleted at")
+	expectOutput("group explain java-epochs", "50 records from 150 to 199 were deleted", "offset 150 was deleted at")
 	s.kill(2)
 	restart(last, consumer.CauseBelowLogStart, 200, 200, 200, 200)
 
@@ -76,14 +79,14 @@ func TestKAFKA19902(t *testing.T) {
 	s.electUncleanly(2)
 	last = s.write("orders", 0, 40)
 	s.start(1)
-	says("group explain java-epochs", "the log differs from 900 on")
-	says("group explain java-bare", "whose log ended at 900", "auto.offset.reset")
+	expectOutput("group explain java-epochs", "the log differs from 900 on")
+	expectOutput("group explain java-bare", "whose log ended at 900", "auto.offset.reset")
 	restart(last, consumer.CauseTruncated, 200, 900, 900, 900)
-	says("group explain java-bare", "1 unchecked",
+	expectOutput("group explain java-bare", "1 unchecked",
 		"client java-bare-1 at 127.0.0.1 requested offset 1000 when the log was [200, 940)")
-	says("events --group java-bare --kind out-of-range", "offset 1000 is beyond the log end")
-	says("partition history orders 0", "[200, 900)", "[900, 940)", "UNCLEAN")
-	s.keep("KAFKA-19902", told...)
+	expectOutput("events --group java-bare --kind out-of-range", "offset 1000 is beyond the log end")
+	expectOutput("partition history orders 0", "[200, 900)", "[900, 940)", "UNCLEAN")
+	s.keep("KAFKA-19902", transcript...)
 }
 
 // schedule applies the same steps to a Java group and a Go group on a two-partition topic.

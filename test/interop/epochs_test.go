@@ -80,8 +80,8 @@ func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
 		return err
 	}
 	random := rand.New(rand.NewPCG(6, 6))
-	for reign := range int32(historyElections) {
-		if err := h.elect(ctx, 1+reign%2, 2-reign%2); err != nil {
+	for election := range int32(historyElections) {
+		if err := h.elect(ctx, 1+election%2, 2-election%2); err != nil {
 			return err
 		}
 		var records []*kgo.Record
@@ -92,7 +92,7 @@ func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
 			}
 			records = append(records, &kgo.Record{
 				Partition: partition, Value: make([]byte, 100),
-				Timestamp: time.UnixMilli(historyBegins + int64(10*reign+ms)),
+				Timestamp: time.UnixMilli(historyBegins + int64(10*election+ms)),
 			})
 		}
 		if err := h.client.ProduceSync(ctx, records...).FirstErr(); err != nil {
@@ -152,7 +152,7 @@ func (h epochProbe) query(ctx context.Context) (responses map[string]string, err
 					return nil, err
 				}
 				a := resp.Topics[0].Partitions[0]
-				responses[fmt.Sprintf("partition %d, end of epoch %d, asked in epoch %d", p, epoch,
+				responses[fmt.Sprintf("partition %d, end of epoch %d, current leader epoch %d", p, epoch,
 					current)] = fmt.Sprintf("error %d, epoch %d, end %d", a.ErrorCode, a.LeaderEpoch, a.EndOffset)
 			}
 		}
@@ -230,8 +230,8 @@ func TestEpochHistoryMatchesKafka(t *testing.T) {
 	}
 	different := len(slices.Compact(slices.Sorted(maps.Values(want))))
 	if different < 2*historyElections {
-		t.Errorf("the history is too short to tell anything")
+		t.Errorf("the history is too short for a meaningful comparison")
 	}
 	results.add("kafka-server", "epoch-history", !t.Failed())
-	t.Logf("%d answers compared, %d different ones among them", len(want), different)
+	t.Logf("compared %d responses, %d distinct", len(want), different)
 }

@@ -86,7 +86,7 @@ func (k *checker) reverted(offset int64) {
 
 func (k *checker) answeredAll() {
 	for to, r := range k.w.handles {
-		k.fail("request %d (%T) has no answer from a coordinator that resigned", to, r.body)
+		k.fail("request %d (%T) got no response when its coordinator unloaded", to, r.body)
 	}
 }
 
@@ -237,7 +237,7 @@ func (k *checker) compare(m model, stable bool, id string, reply *group.FetchRep
 				k.unstable++
 			}
 			if open := stable && m.open(key); (p.Err != nil) != open {
-				k.fail("%v: fetch says %v, a transaction is open: %t", key, p.Err, open)
+				k.fail("%v: OffsetFetch returned %v, a transaction is open: %t", key, p.Err, open)
 			}
 			if p.Err != nil {
 				continue
@@ -247,7 +247,7 @@ func (k *checker) compare(m model, stable bool, id string, reply *group.FetchRep
 				want = position{offset: -1, epoch: -1}
 			}
 			if p.Offset != want.offset || p.LeaderEpoch != want.epoch {
-				k.fail("%v: fetch says offset %d epoch %d, the log %d and %d", key, p.Offset, p.LeaderEpoch,
+				k.fail("%v: OffsetFetch returned offset %d epoch %d, the log %d and %d", key, p.Offset, p.LeaderEpoch,
 					want.offset, want.epoch)
 			}
 		}

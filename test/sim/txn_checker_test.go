@@ -66,7 +66,7 @@ func (r *reader) read() {
 			r.w.fail("P6: offset %d of %v is read, and its transaction has no marker below the high watermark %d",
 				b.BaseOffset(), r.name, r.hw)
 		case replicated[end].commit == dropped:
-			r.w.fail("P6: offset %d of %v is listed as aborted: %t; its marker says the opposite", b.BaseOffset(),
+			r.w.fail("P6: offset %d of %v is listed as aborted: %t, which contradicts its marker", b.BaseOffset(),
 				r.name, dropped)
 		case dropped:
 			r.w.totals["readers: aborted batches dropped"]++
@@ -124,7 +124,7 @@ func (w *pipeline) checkGroupLog() {
 	for p, got := range shown {
 		if want := m.offsets[offsetKey{pipelineGroup, int32(p)}]; got.offset != want.offset ||
 			got.epoch != want.epoch || got.offset < w.shown[p].offset {
-			w.fail("P9: partition %d is at %+v after %+v; the log says %+v", p, got, w.shown[p], want)
+			w.fail("P9: partition %d is at %+v after %+v; the log has %+v", p, got, w.shown[p], want)
 		}
 	}
 	w.shown = shown

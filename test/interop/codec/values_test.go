@@ -35,7 +35,7 @@ func compareValue(v reflect.Value, want any, path string) error {
 	case reflect.Struct:
 		object, ok := want.(map[string]any)
 		if !ok {
-			return fmt.Errorf("%s is a structure, Kafka says %v", path, want)
+			return fmt.Errorf("%s is a structure, Kafka decoded %v", path, want)
 		}
 		return compareStruct(v, object, path)
 	case reflect.Slice:
@@ -50,7 +50,7 @@ func compareValue(v reflect.Value, want any, path string) error {
 		}
 		list, ok := want.([]any)
 		if !ok || len(list) != v.Len() || v.IsNil() && len(list) > 0 {
-			return fmt.Errorf("%s has %d elements, Kafka says %v", path, v.Len(), want)
+			return fmt.Errorf("%s has %d elements, Kafka decoded %v", path, v.Len(), want)
 		}
 		for i := range list {
 			if err := compareValue(v.Index(i), list[i], fmt.Sprintf("%s[%d]", path, i)); err != nil {
@@ -66,7 +66,7 @@ func compareValue(v reflect.Value, want any, path string) error {
 		n, ok := want.(json.Number)
 		f, err := strconv.ParseFloat(string(n), 64)
 		if !ok || err != nil || f != v.Float() {
-			return fmt.Errorf("%s is %v, Kafka says %v", path, v.Float(), want)
+			return fmt.Errorf("%s is %v, Kafka decoded %v", path, v.Float(), want)
 		}
 		return nil
 	case reflect.String:
@@ -86,7 +86,7 @@ func compareText(have string, want any, path string) error {
 		text = fmt.Sprint(want)
 	}
 	if have != text {
-		return fmt.Errorf("%s is %.100q, Kafka says %.100q", path, have, text)
+		return fmt.Errorf("%s is %.100q, Kafka decoded %.100q", path, have, text)
 	}
 	return nil
 }

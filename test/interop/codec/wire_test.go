@@ -91,12 +91,12 @@ type run struct {
 }
 
 type row struct {
-	api               wire.API
-	versions          int
-	requests, answers int
-	byKafka, byStele  int
-	ours              int // messages also checked with Stele's own codecs
-	failed            int
+	api                 wire.API
+	versions            int
+	requests, responses int
+	byKafka, byStele    int
+	ours                int // messages also checked with Stele's own codecs
+	failed              int
 }
 
 func (c *run) row(key int16) *row {
@@ -156,7 +156,7 @@ func (c *run) check(q query, r reading, rejected error) {
 	if q.kind == kindRequest {
 		in.requests++
 	} else {
-		in.answers++
+		in.responses++
 	}
 	err := rejected
 	if q.bytes == nil {
@@ -207,7 +207,7 @@ func (c *run) request(in *row, q query, r reading) error {
 		Key: header.RequestAPIKey, Version: header.RequestAPIVersion, CorrelationID: header.CorrelationID,
 		ClientID: header.ClientID,
 	}); got != h {
-		return fmt.Errorf("header %+v, Kafka says %+v", h, got)
+		return fmt.Errorf("header %+v, Kafka decoded %+v", h, got)
 	}
 	req := kmsg.RequestForKey(q.key)
 	req.SetVersion(q.version)
@@ -263,7 +263,7 @@ func (c *run) response(in *row, q query, r reading) error {
 		return err
 	}
 	if header.CorrelationID != correlationID {
-		return fmt.Errorf("correlation id %d, Kafka says %d", correlationID, header.CorrelationID)
+		return fmt.Errorf("correlation id %d, Kafka decoded %d", correlationID, header.CorrelationID)
 	}
 	resp := kmsg.ResponseForKey(q.key)
 	resp.SetVersion(q.version)
@@ -329,7 +329,8 @@ func fetchResponse(f *kmsg.FetchResponse, correlationID int32, fromFile bool) ([
 	}
 	if size, err := wire.ParseFrameSize(frame, math.MaxInt32); err != nil || size != len(frame)-wire.FrameSizeBytes ||
 		segments.Total != len(frame) {
-		return nil, fmt.Errorf("frame of %d bytes says %d, total %d: %w", len(frame), size, segments.Total, err)
+		return nil, fmt.Errorf("frame of %d bytes has size prefix %d, total %d: %w", len(frame), size, segments.Total,
+			err)
 	}
 	return frame[wire.FrameSizeBytes:], nil
 }
@@ -341,17 +342,17 @@ func (recordFile) OSFile() (*os.File, bool) { return nil, false }
 func (c *run) table() string {
 	var s strings.Builder
 	line := func(name, key string, r row) {
-		fmt.Fprintf(&s, "%-38s %4s %8d %9d %9d %9d %9d %9d %7d\n", name, key, r.versions, r.requests, r.answers,
+		fmt.Fprintf(&s, "%-38s %4s %8d %9d %9d %9d %9d %9d %7d\n", name, key, r.versions, r.requests, r.responses,
 			r.byKafka, r.byStele, r.ours, r.failed)
 	}
-	fmt.Fprintf(&s, "\n%-38s %4s %8s %9s %9s %9s %9s %9s %7s\n", "API", "key", "versions", "requests", "answers",
+	fmt.Fprintf(&s, "\n%-38s %4s %8s %9s %9s %9s %9s %9s %7s\n", "API", "key", "versions", "requests", "responses",
 		"by Kafka", "by Stele", "own codec", "failed")
 	var all row
 	for _, r := range c.rows {
 		line(r.api.Name, strconv.Itoa(int(r.api.Key)), *r)
 		all.versions += r.versions
 		all.requests += r.requests
-		all.answers += r.answers
+		all.responses += r.responses
 		all.byKafka += r.byKafka
 		all.byStele += r.byStele
 		all.failed += r.failed
