@@ -141,6 +141,25 @@ func (c Cache) ForOffset(offset int64) (int32, bool) {
 	return c.entries[n-1].Epoch, true
 }
 
+// CommonEnd returns the highest offset up to limit whose preceding record has the same epoch in both caches. Two logs
+// are identical below that offset (P4). ok is false if there is none.
+func (c Cache) CommonEnd(o Cache, limit int64) (end int64, ok bool) {
+	a, b := c.TruncateFromEnd(limit).entries, o.TruncateFromEnd(limit).entries
+	for end = limit; len(a) > 0 && len(b) > 0; {
+		x, y := a[len(a)-1], b[len(b)-1]
+		if x.Epoch == y.Epoch && max(x.StartOffset, y.StartOffset) < end {
+			return end, true
+		}
+		if end = min(end, max(x.StartOffset, y.StartOffset)); x.StartOffset >= end {
+			a = a[:len(a)-1]
+		}
+		if y.StartOffset >= end {
+			b = b[:len(b)-1]
+		}
+	}
+	return 0, false
+}
+
 // String shows the cache as {epoch:start, ...}.
 func (c Cache) String() string {
 	var b strings.Builder

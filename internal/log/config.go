@@ -51,6 +51,7 @@ type Config struct {
 	Cleanup               Cleanup
 	RetentionMs           int64 // -1: unlimited
 	RetentionBytes        int64 // -1: unlimited
+	Tiered                bool  // package tier applies retention, because it spans both tiers
 	FileDeleteDelayMs     int64
 	MaxCompactionLagMs    int64
 	MinCompactionLagMs    int64

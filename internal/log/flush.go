@@ -304,9 +304,9 @@ func (l *Log) closeClean() error {
 func (l *Log) closeFiles() {
 	l.closed = true
 	l.countProducers(0)
-	none := &View{LogStartOffset: l.logStart, LocalLogStartOffset: l.logStart, EndOffset: l.leo, HighWatermark: l.hw,
-		AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, dir: l.o.Dir, list: newSegmentList(nil),
-		closed:    true,
+	none := &View{LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo,
+		HighWatermark: l.hw, AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, dir: l.o.Dir,
+		list: newSegmentList(nil), closed: true, remote: l.remote,
 		firstBase: l.list.segs[0].base}
 	none.refs.Store(1)
 	if old := l.cur.Swap(none); old != nil {

@@ -125,6 +125,7 @@ type Log struct {
 	rollbackLines    quota.LogLimiter
 
 	logStart, leo, hw int64
+	remote            bool  // the directory has remoteMarker
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
 	epochsStale       bool // epochs differs from the checkpoint file
@@ -229,10 +230,10 @@ func (l *Log) View() *View {
 // publish exposes the writer's state to readers as a new View. The caller holds mu.
 func (l *Log) publish() {
 	v := &View{
-		LogStartOffset: l.logStart, LocalLogStartOffset: l.logStart, EndOffset: l.leo, HighWatermark: l.hw,
+		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active,
-		Size:   l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
+		active: l.active, remote: l.remote,
+		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
 	}
 	if l.heldFrom >= 0 {
 		v.AckEnd = min(l.heldFrom, l.leo)

@@ -122,8 +122,10 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 	if err := v.usable(); err != nil {
 		return Data{}, err
 	}
-	if offset < v.LogStartOffset || offset > v.EndOffset {
-		return Data{}, &OffsetOutOfRangeError{Requested: offset, LogStart: v.LogStartOffset, EndOffset: v.EndOffset}
+	if offset < v.LocalLogStartOffset || offset > v.EndOffset {
+		return Data{}, &OffsetOutOfRangeError{
+			Requested: offset, LogStart: v.LocalLogStartOffset, EndOffset: v.EndOffset,
+		}
 	}
 	bound = min(bound, v.EndOffset)
 	if offset >= bound {
@@ -182,12 +184,12 @@ type Found struct {
 	Epoch             int32 // leader epoch of the batch, or -1
 }
 
-// OffsetForTime returns the first record in [LogStartOffset, bound) with a timestamp of at least ts (Unix ms).
+// OffsetForTime returns the first record in [LocalLogStartOffset, bound) with a timestamp of at least ts (Unix ms).
 func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
 	if err := v.usable(); err != nil {
 		return Found{}, false, err
 	}
-	for i := v.list.find(v.LogStartOffset); i < len(v.list.segs); i++ {
+	for i := v.list.find(v.LocalLogStartOffset); i < len(v.list.segs); i++ {
 		if v.maxTimestamp(i).timestamp < ts {
 			continue
 		}
@@ -205,7 +207,7 @@ func (v *View) findTime(i int, ts int64) (Found, bool, error) {
 	if err != nil {
 		rel = 0
 	}
-	first, ok, err := v.locate(i, max(seg.base+rel, v.LogStartOffset))
+	first, ok, err := v.locate(i, max(seg.base+rel, v.LocalLogStartOffset))
 	if err != nil || !ok {
 		return Found{}, false, err
 	}
@@ -248,30 +250,30 @@ func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, 
 				Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err,
 			}
 		}
-		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LogStartOffset {
+		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LocalLogStartOffset {
 			return Found{Offset: o, Timestamp: t, Epoch: b.PartitionLeaderEpoch()}, true, nil
 		}
 	}
 	return Found{}, false, nil
 }
 
-// MaxTimestamp returns the first record with the max timestamp at or above the log start offset (KIP-734). It returns
-// false if the log is empty or that record is at or above bound.
+// MaxTimestamp returns the first record with the max timestamp at or above the local log start offset (KIP-734). It
+// returns false if the log is empty or that record is at or above bound.
 func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	if err := v.usable(); err != nil {
 		return Found{}, false, err
 	}
 	best, largest := -1, timestampOffset{record.NoTimestamp, -1}
-	for i := v.list.find(v.LogStartOffset); i < len(v.list.segs); i++ {
+	for i := v.list.find(v.LocalLogStartOffset); i < len(v.list.segs); i++ {
 		l := v.maxTimestamp(i)
-		if v.list.segs[i].base < v.LogStartOffset && l.timestamp >= 0 {
+		if v.list.segs[i].base < v.LocalLogStartOffset && l.timestamp >= 0 {
 			// DeleteRecords may have removed that record, even from the middle of a batch.
 			b, ok, err := v.locate(i, l.offset)
 			if err != nil {
 				return Found{}, false, err
 			}
-			if !ok || b.base < v.LogStartOffset {
-				if l, err = v.maxTimestampFrom(i, v.LogStartOffset); err != nil {
+			if !ok || b.base < v.LocalLogStartOffset {
+				if l, err = v.maxTimestampFrom(i, v.LocalLogStartOffset); err != nil {
 					return Found{}, false, err
 				}
 			}
@@ -282,10 +284,10 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	}
 	if best < 0 {
 		// No record has a timestamp. Like Kafka, return the first record.
-		if v.EndOffset <= v.LogStartOffset {
+		if v.EndOffset <= v.LocalLogStartOffset {
 			return Found{}, false, nil
 		}
-		best, largest = v.list.find(v.LogStartOffset), timestampOffset{record.NoTimestamp, v.LogStartOffset}
+		best, largest = v.list.find(v.LocalLogStartOffset), timestampOffset{record.NoTimestamp, v.LocalLogStartOffset}
 	}
 	b, ok, err := v.locate(best, largest.offset)
 	if err != nil || !ok {
@@ -349,7 +351,7 @@ func (v *View) maxRecordTimestamp(seg *segment, pos int64, size int, offset int6
 // UpperBound returns an approximate upper bound on the offsets in d, for use with AbortedTxns.
 func (v *View) UpperBound(d Data) (int64, error) {
 	if d.Length == 0 {
-		return v.LogStartOffset, nil
+		return v.LocalLogStartOffset, nil
 	}
 	st := v.state(d.segment)
 	rel, ok, err := st.offsets.OffsetAfter(d.Position + int64(d.Length))

@@ -159,7 +159,7 @@ func (d *loader) prepareDir() error {
 	}
 	var err error
 	l.names, err = sweep(l.o.FS, l.o.Dir)
-	l.wasFuture = slices.Contains(l.names, futureMarker)
+	l.wasFuture, l.remote = slices.Contains(l.names, futureMarker), slices.Contains(l.names, remoteMarker)
 	return err
 }
 
@@ -365,7 +365,7 @@ func (d *loader) rebuildTxnIndex(i int) error {
 		return err
 	}
 	st.txns = nil
-	return l.replaySegment(&p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) {
+	return replaySegment(l.o.Dir, &p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) {
 		st.txns = append(st.txns, e)
 	})
 }
@@ -441,26 +441,26 @@ func (d *loader) coverEpochs() error {
 		return nil
 	}
 	i := len(d.segs) - 1
-	for i > 0 && d.segs[i].base > l.logStart {
+	for i > 0 && d.segs[i].base > l.loadStart {
 		i--
 	}
-	pos, err := d.states[i].offsets.Lookup(l.logStart - d.segs[i].base)
+	pos, err := d.states[i].offsets.Lookup(l.loadStart - d.segs[i].base)
 	if err != nil {
 		return err
 	}
 	r := newHeaderReader(d.segs[i].file, d.states[i].size)
 	defer r.close()
 	b, err := r.header(pos)
-	for ; err == nil && b.LastOffset() < l.logStart; b, err = r.header(pos) {
+	for ; err == nil && b.LastOffset() < l.loadStart; b, err = r.header(pos) {
 		pos += int64(b.Length())
 	}
 	if err == io.EOF {
 		return nil
 	}
 	if err != nil {
-		return l.unreadable(d.segs[i], pos, err)
+		return unreadable(l.o.Dir, d.segs[i], pos, err)
 	}
-	first := max(b.BaseOffset(), l.logStart)
+	first := max(b.BaseOffset(), l.loadStart)
 	if e, ok := l.epochs.ForOffset(first); b.PartitionLeaderEpoch() < 0 || ok && e == b.PartitionLeaderEpoch() {
 		return nil
 	}
@@ -489,7 +489,7 @@ func (d *loader) scanEpochs(n int) error {
 			}
 			if err != nil {
 				r.close()
-				return l.unreadable(d.segs[i], pos, err)
+				return unreadable(l.o.Dir, d.segs[i], pos, err)
 			}
 			pos += int64(b.Length())
 		}
@@ -702,8 +702,11 @@ func (d *loader) decideBounds() error {
 		d.lastMeta = activeMeta{firstTimestamp: record.NoTimestamp, allocated: l.config.Load().Preallocate}
 		l.leo = base
 	}
-	l.logStart = max(l.o.LogStart, d.segs[0].base)
-	l.hw = min(max(l.o.HighWatermark, l.logStart), l.leo)
+	l.loadStart = max(l.o.LogStart, d.segs[0].base)
+	if l.logStart = l.loadStart; l.remote {
+		l.logStart = max(l.o.LogStart, 0)
+	}
+	l.hw = min(max(l.o.HighWatermark, l.loadStart), l.leo)
 	l.hwPeak = l.hw
 	point := min(max(l.o.RecoveryPoint, 0), l.leo)
 	if l.o.Clean && d.dropped == 0 && d.scanned == 0 {

@@ -59,7 +59,7 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above 
 			return producer.Table{}, 0, nil, err
 		}
 		p, err := producer.ParseSnapshot(data)
-		if err == nil && o > hw && p.SeenMarkers() {
+		if err == nil && o > max(hw, l.logStartForLoad()) && p.SeenMarkers() {
 			if above == nil {
 				above = &p
 			}
@@ -80,13 +80,13 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above 
 	return producer.Table{}, -1, above, nil
 }
 
-// logStartForLoad returns the log start offset, also during Open. Earlier snapshots are unusable because the batches
-// after them may be gone.
+// logStartForLoad returns the local log start offset, also during Open. Earlier snapshots are unusable because the
+// batches after them may be gone.
 func (l *Log) logStartForLoad() int64 {
 	if l.list == nil {
 		return l.loadStart
 	}
-	return l.logStart
+	return l.localStart()
 }
 
 // replayProducers computes the producer state at upTo, including transactions completed at or above hw. Without a
@@ -113,7 +113,7 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 		if st.end <= from || seg.base >= upTo {
 			continue
 		}
-		if err := l.replaySegment(&p, seg, st, from, upTo, wall, func(index.TxnEntry) {}); err != nil {
+		if err := replaySegment(l.o.Dir, &p, seg, st, from, upTo, wall, func(index.TxnEntry) {}); err != nil {
 			return p, err
 		}
 	}
@@ -199,8 +199,8 @@ func (l *Log) restoreRecentBatches(p *producer.Table, segs []*segment, state fun
 }
 
 // replaySegment applies the segment's batches in [from, upTo) to p, and calls aborted for each aborted transaction.
-func (l *Log) replaySegment(
-	p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry),
+func replaySegment(
+	dir string, p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry),
 ) error {
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
@@ -217,7 +217,7 @@ func (l *Log) replaySegment(
 			return nil
 		}
 		if err != nil {
-			return l.unreadable(seg, pos, err)
+			return unreadable(dir, seg, pos, err)
 		}
 		size := b.Length()
 		if b.BaseOffset() >= upTo {
@@ -238,12 +238,12 @@ func (l *Log) replaySegment(
 }
 
 // unreadable converts an invalid header to a *CorruptError and returns I/O errors unchanged.
-func (l *Log) unreadable(seg *segment, pos int64, err error) error {
+func unreadable(dir string, seg *segment, pos int64, err error) error {
 	if !errors.Is(err, errTorn) {
 		return err
 	}
 	return &CorruptError{
-		Dir: l.o.Dir, Segment: logName(seg.base), Offset: seg.base, Err: fmt.Errorf("at position %d: %w", pos, err),
+		Dir: dir, Segment: logName(seg.base), Offset: seg.base, Err: fmt.Errorf("at position %d: %w", pos, err),
 	}
 }
 

@@ -46,7 +46,7 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 // name does not imply it.
 func (l *Log) LogStartToSave() (int64, bool) {
 	v := l.cur.Load()
-	return v.LogStartOffset, v.LogStartOffset > v.firstBase || l.retiring.Load()
+	return v.LogStartOffset, v.LogStartOffset > v.firstBase || v.remote || l.retiring.Load()
 }
 
 // Retain deletes segments that are below the log start offset or breach retention.bytes or retention.ms, and returns
@@ -62,7 +62,7 @@ func (l *Log) Retain(now time.Time) (int, error) {
 	n, err := l.retainWhile("log start", func(i int) bool {
 		return i+1 < len(l.list.segs) && l.list.segs[i+1].base <= l.logStart
 	})
-	if err != nil || !c.Cleanup.Deletes() {
+	if err != nil || !c.Cleanup.Deletes() || c.Tiered {
 		return n, err
 	}
 	if total := l.sealedSize + l.active.size; c.RetentionBytes >= 0 && total >= c.RetentionBytes {
@@ -143,16 +143,21 @@ func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error)
 	return n, l.deleteOldest(n, cause)
 }
 
-// deleteOldest takes the n oldest segments out of the log, then renames their files.
+// deleteOldest raises the log start offset over the n oldest segments and removes them.
 func (l *Log) deleteOldest(n int, cause string) error {
+	if newStart := l.list.segs[n].base; newStart > l.logStart {
+		l.moveLogStart(newStart, cause)
+	}
+	return l.removeOldest(n, cause)
+}
+
+// removeOldest takes the n oldest segments out of the log, then renames their files.
+func (l *Log) removeOldest(n int, cause string) error {
 	gone := l.list.segs[:n]
 	newStart := l.list.segs[n].base
 	event := Event{Kind: EventSegmentsDeleted, From: gone[0].base, To: newStart, Cause: cause}
 	for i := range gone {
 		event.Bytes += l.stateOf(i).size
-	}
-	if newStart > l.logStart {
-		l.moveLogStart(newStart, cause)
 	}
 	// Keep checkpointing the log start offset until the renames are durable, since a crash could undo them.
 	l.retiring.Store(true)

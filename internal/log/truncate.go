@@ -7,15 +7,14 @@ import (
 	"os"
 	"slices"
 
-	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
 // TruncateTo durably truncates the log to offset, rounded down to a batch boundary. Below the first segment it
-// truncates fully and restarts at offset. At or above the log end offset it only drops epochs without records. Existing
-// views are unaffected.
+// truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset it
+// only drops epochs without records. Existing views are unaffected.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -32,7 +31,7 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 		}
 		return nil
 	case offset < l.list.segs[0].base:
-		return l.startAt(offset, reason)
+		return l.startAt(min(offset, l.logStart), reason)
 	}
 	from, bytes := l.leo, l.sealedSize+l.active.size
 	if err := l.truncateAt(offset); err != nil {
@@ -277,14 +276,16 @@ func (l *Log) TruncateFullyAndStartAt(offset int64, reason string) error {
 
 func (l *Log) startAt(offset int64, reason string) error {
 	from, bytes := l.leo, l.sealedSize+l.active.size
-	if err := l.dropAll(offset); err != nil {
+	if err := l.dropAll(Remote{Start: offset, End: offset}, producer.Table{}); err != nil {
 		return l.offlineUnlessTyped("truncate", err)
 	}
 	l.event(Event{Kind: EventStartedAt, From: from, To: offset, Bytes: bytes, Cause: reason})
 	return nil
 }
 
-func (l *Log) dropAll(offset int64) error {
+// dropAll replaces the log with an empty one that continues r, which may be empty too.
+func (l *Log) dropAll(r Remote, producers producer.Table) error {
+	offset := r.End
 	l.truncations++
 	l.cleanedTo.Store(-1)
 	if err := l.retireSegments(l.list.segs, true); err != nil {
@@ -293,15 +294,18 @@ func (l *Log) dropAll(offset int64) error {
 	if err := l.removeSnapshotsAbove(-1); err != nil {
 		return err
 	}
+	if err := l.writeRemoteState(r, &producers); err != nil {
+		return err
+	}
 	seg, err := l.createSegment(offset)
 	if err != nil {
 		return err
 	}
 	l.setSegments([]*segment{seg})
 	l.active, l.activeMeta = emptyState(offset), l.newMeta()
-	l.logStart, l.leo, l.hw, l.heldFrom = offset, offset, offset, -1
-	l.epochs, l.epochsStale = epoch.Cache{}, true
-	l.producers = producer.Table{}
+	l.logStart, l.leo, l.hw, l.heldFrom = r.Start, offset, offset, -1
+	l.epochs, l.epochsStale = r.Epochs, true
+	l.producers = producers
 	l.recoveryPoint.Store(offset)
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 		return err

@@ -49,7 +49,7 @@ func (d *loader) restoreTxnIndexes() error {
 			lost = append(lost[1:], -1)
 			take = func(e index.TxnEntry) { st.txns = append(st.txns, e) }
 		}
-		if err := l.replaySegment(&p, seg, st, seg.base, st.end, wall, take); err != nil {
+		if err := replaySegment(l.o.Dir, &p, seg, st, seg.base, st.end, wall, take); err != nil {
 			return err
 		}
 		if mine && (len(st.txns) > 0 || st.size >= emptyTxnIndexFrom && p.SeenMarkers()) {

@@ -36,6 +36,7 @@ type View struct {
 	// firstBase is the first segment's base offset. It is also set for a closed log, whose view has no segments.
 	firstBase int64
 	closed    bool
+	remote    bool
 	refs      atomic.Int64
 }
 

@@ -1,0 +1,366 @@
+package log
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// With tiered storage (KIP-405) a log may start below its first segment. Leaders delete the remote records below the
+// log start offset, so it must never rise by accident. An offset that is too low is harmless: the remote log raises it.
+
+// remoteMarker names an empty file that is durable before the first segment stops implying the log start offset.
+const remoteMarker = "remote-tier"
+
+// Remote describes the records [Start, End) in the remote tier.
+type Remote struct {
+	Start, End int64
+	Epochs     epoch.Cache
+}
+
+// CommonEnd returns the offset up to which the remote records equal those of a log with the given epochs and log end
+// offset. ok is false if they have no known record in common.
+func (r Remote) CommonEnd(epochs epoch.Cache, end int64) (common int64, ok bool) {
+	return epochs.CommonEnd(r.Epochs, min(r.End, end))
+}
+
+// localStart returns the first offset that can be read locally. The caller holds mu.
+func (l *Log) localStart() int64 {
+	if l.remote {
+		return max(l.logStart, l.list.segs[0].base)
+	}
+	return l.logStart
+}
+
+// UsesRemote reports whether the log has relied on the remote tier since it was created, reset or DropRemote was called.
+func (v *View) UsesRemote() bool { return v.remote }
+
+// setRemote durably creates or removes remoteMarker. The caller holds mu.
+func (l *Log) setRemote(remote bool) (err error) {
+	switch {
+	case remote == l.remote:
+		return nil
+	case remote:
+		err = vfs.WriteFileAtomic(l.o.FS, l.path(remoteMarker), nil)
+	default:
+		if err = removeIfExists(l.o.FS, l.path(remoteMarker)); err == nil {
+			err = l.o.FS.SyncDir(l.o.Dir)
+		}
+	}
+	if err == nil {
+		l.remote = remote
+	}
+	return err
+}
+
+// Offload deletes the oldest local segments that breach local retention and whose records r has, without changing the
+// log start offset. A negative limit is no limit. It rolls an active segment that breaches them, so that it can be
+// uploaded. blocked reports that a segment is due but not in r.
+func (l *Log) Offload(now time.Time, r Remote, retentionMs, retentionBytes int64) (blocked bool, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return false, err
+	}
+	covered := l.logStart
+	if common, ok := r.CommonEnd(l.epochs, l.hw); ok && r.Start <= l.logStart {
+		covered = max(covered, common)
+	}
+	size := l.sealedSize + l.active.size
+	due := func(i int) bool {
+		size -= l.stateOf(i).size
+		return retentionBytes >= 0 && size >= retentionBytes ||
+			retentionMs >= 0 && now.UnixMilli()-l.retentionTimestamp(i) > retentionMs
+	}
+	n, last := 0, len(l.list.segs)-1
+	for ; n < last && due(n); n++ {
+		if blocked = l.list.segs[n+1].base > covered; blocked {
+			break
+		}
+	}
+	if n == last && l.active.size > 0 && l.hw == l.leo && due(last) {
+		if err := l.roll(l.leo); ifNotFull(err) != nil {
+			return false, l.diskError("roll", err)
+		}
+		blocked = true
+	}
+	if n == 0 {
+		return blocked, nil
+	}
+	if !l.remote {
+		if err := l.setRemote(true); err != nil {
+			return false, l.diskError("write "+remoteMarker, err)
+		}
+		l.publish()
+		l.positionsUnsaved = true
+		if err := ifNotFull(l.savePositionsDue()); err != nil {
+			return false, err
+		}
+	}
+	if err := l.keepProducersAt(n); err != nil {
+		return false, l.offlineUnlessTyped("sync producer snapshot", err)
+	}
+	return blocked, l.removeOldest(n, "local retention")
+}
+
+// keepProducersAt makes the producer snapshot at the base of segment i durable, because replay cannot rebuild it once
+// the earlier segments are gone. The caller holds mu.
+func (l *Log) keepProducersAt(i int) error {
+	base := l.list.segs[i].base
+	path := l.path(snapshotName(base))
+	if _, err := l.o.FS.Stat(path); !isNotExist(err) {
+		return l.syncFile(path)
+	}
+	p, err := l.replayProducers(l.list.segs, l.stateOf, base, base)
+	if err != nil {
+		return err
+	}
+	return ifNotFull(vfs.WriteFileAtomic(l.o.FS, path, producer.FormatSnapshot(&p)))
+}
+
+// AdoptRemote raises the log start offset to that of r, and restores the leader epochs of remote records after the
+// epoch checkpoint was lost. It does nothing if r belongs to a different history.
+func (l *Log) AdoptRemote(r Remote) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	first, known := l.epochs.Earliest()
+	if !known {
+		first = epoch.Entry{Epoch: math.MaxInt32, StartOffset: l.localStart()}
+	}
+	incomplete := l.remote && first.StartOffset > max(l.logStart, r.Start)
+	common, ok := r.CommonEnd(l.epochs, l.leo)
+	if !ok && incomplete {
+		// No epoch is left to compare. The marker shows that this log deleted these records because r had them.
+		common = min(first.StartOffset, r.End)
+		for _, e := range r.Epochs.Entries() {
+			if e.Epoch > first.Epoch {
+				common = min(common, e.StartOffset)
+			}
+		}
+		ok = common > r.Start
+	}
+	if !ok {
+		return nil
+	}
+	if incomplete && common > l.logStart {
+		merged := r.Epochs.Range(l.logStart, min(common, first.StartOffset))
+		for _, e := range l.epochs.Entries() {
+			merged, _, _ = merged.Assign(e.Epoch, e.StartOffset) // entries are never negative
+		}
+		l.epochs, l.epochsStale = merged, true
+		l.publish()
+		l.event(Event{Kind: EventRebuilt, From: l.logStart, To: first.StartOffset,
+			Cause: epoch.CheckpointName + ": epochs of remote records restored from the manifest"})
+		if err := l.persistEpochs(); err != nil {
+			return l.diskError("write "+epoch.CheckpointName, err)
+		}
+	}
+	if r.Start > l.logStart {
+		l.moveLogStart(r.Start, "the remote log's start")
+		l.positionsUnsaved = true
+	}
+	return l.savePositionsDue()
+}
+
+// DropRemote raises the log start offset to the first local record, because the remote records are gone or are about to
+// be deleted.
+func (l *Log) DropRemote(reason string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil || !l.remote {
+		return err
+	}
+	if start := l.localStart(); start > l.logStart {
+		l.moveLogStart(start, reason)
+	}
+	if err := l.setRemote(false); err != nil {
+		return l.diskError("remove "+remoteMarker, err)
+	}
+	l.publish()
+	return nil
+}
+
+// StartAfterRemote deletes all local data and continues the log at r.End, with the log start offset and epochs of r and
+// the producer snapshot at r.End. After a crash the log is either a prefix of the old one or has all of the new state.
+func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string) error {
+	producers, err := producer.ParseSnapshot(snapshot)
+	if err != nil {
+		return err
+	}
+	for _, st := range producers.ByID {
+		st.LastSeen = max(st.LastSeen, l.now().UnixMilli())
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	from, bytes := l.leo, l.sealedSize+l.active.size
+	if err := l.dropAll(r, producers); err != nil {
+		return l.offlineUnlessTyped("truncate", err)
+	}
+	l.event(Event{Kind: EventStartedAt, From: from, To: r.End, Bytes: bytes, Cause: reason})
+	return nil
+}
+
+// writeRemoteState durably writes the state of a log that continues r, or removes the marker if r is empty. The log has
+// no segment, and creating one commits the state. The caller holds mu.
+func (l *Log) writeRemoteState(r Remote, producers *producer.Table) error {
+	if r.Start == r.End {
+		return l.setRemote(false)
+	}
+	if err := epoch.Write(l.o.FS, l.path(epoch.CheckpointName), r.Epochs); err != nil {
+		return err
+	}
+	if err := vfs.WriteFileAtomic(l.o.FS, l.path(snapshotName(r.End)), producer.FormatSnapshot(producers)); err != nil {
+		return err
+	}
+	return l.setRemote(true)
+}
+
+// Sealed is the part [Start, End) of a sealed segment, with the state that an upload needs. It keeps only that segment's
+// file open. The caller must Release it.
+type Sealed struct {
+	Start, End int64
+	// Batches begins with the batch that contains Start.
+	Batches *io.SectionReader
+	Epochs  epoch.Cache
+	// Aborted has the aborted transactions that overlap the range.
+	Aborted []index.TxnEntry
+	// Producers is the producer snapshot at End.
+	Producers []byte
+
+	seg *segment
+	dir string
+}
+
+// Sealed returns the rest of the segment that contains offset, which must be local. It returns nil unless that segment
+// is sealed and below the last stable offset. previous, if not nil, is an earlier result of the same leader epoch; it
+// shortens the replay for a segment without a producer snapshot.
+func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	if offset < v.LocalLogStartOffset {
+		return nil, &OffsetOutOfRangeError{Requested: offset, LogStart: v.LocalLogStartOffset, EndOffset: v.EndOffset}
+	}
+	i := v.list.find(offset)
+	if i == len(v.list.segs)-1 || v.list.segs[i+1].base > v.LastStableOffset {
+		return nil, nil
+	}
+	s := &Sealed{Start: offset, End: v.list.segs[i+1].base, Epochs: v.Epochs, seg: v.list.segs[i], dir: v.dir}
+	position, err := v.endPosition(i, offset)
+	if err != nil {
+		return nil, err
+	}
+	s.Batches = io.NewSectionReader(s.seg.lent, position, v.state(i).size-position)
+	if s.Producers, err = v.ProducersAt(s.End, previous); err != nil {
+		return nil, err
+	}
+	for k := i; k < len(v.list.segs); k++ {
+		for _, e := range v.state(k).txns {
+			if e.LastOffset >= s.Start && e.FirstOffset < s.End {
+				s.Aborted = append(s.Aborted, e)
+			}
+		}
+	}
+	s.seg.refs.Add(1)
+	return s, nil
+}
+
+// Release invalidates Batches.
+func (s *Sealed) Release() { s.seg.release() }
+
+// Scan calls visit for each batch, which is valid during the call. It returns *CorruptError for an invalid one.
+func (s *Sealed) Scan(visit func(record.Batch)) error {
+	_, position, size := s.Batches.Outer()
+	scanner := &batchScanner{file: s.seg.lent, pos: position, end: position + size}
+	for next := s.Start; ; {
+		b, err := scanner.next()
+		if err == nil && (b.LastOffset() < next || b.LastOffset() >= s.End) {
+			err = fmt.Errorf("%w: offsets %d to %d are out of order", errTorn, b.BaseOffset(), b.LastOffset())
+		}
+		switch {
+		case err == io.EOF:
+			return nil
+		case errors.Is(err, errTorn):
+			return &CorruptError{Dir: s.dir, Segment: logName(s.seg.base), Offset: next, Err: err}
+		case err != nil:
+			return err
+		}
+		visit(b)
+		next = b.NextOffset()
+	}
+}
+
+// ProducersAt returns the producer snapshot at a local batch boundary, without blocking appends. It replays the batches
+// after the nearest snapshot file or after previous, which may be nil. The result is invalid if the log was truncated
+// after the view was taken.
+func (v *View) ProducersAt(offset int64, previous *Sealed) ([]byte, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	first := v.list.find(v.LocalLogStartOffset)
+	var table producer.Table
+	from := v.LocalLogStartOffset
+	for i := v.list.find(offset); i >= first; i-- {
+		base := v.list.segs[i].base
+		data, err := vfs.ReadFile(v.log.o.FS, filepath.Join(v.dir, snapshotName(base)))
+		if isNotExist(err) && previous != nil && previous.End == base {
+			data, err = previous.Producers, nil
+		}
+		if isNotExist(err) {
+			if now := v.log.cur.Load(); now.closed || now.firstBase > base {
+				return nil, ErrClosed // the snapshot was deleted with its segment, or moved
+			}
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		if p, err := producer.ParseSnapshot(data); err == nil {
+			table, from = p, base
+			break
+		}
+	}
+	for i := v.list.find(from); i < len(v.list.segs) && v.list.segs[i].base < offset; i++ {
+		err := replaySegment(v.dir, &table, v.list.segs[i], v.state(i), from, offset, 0, func(index.TxnEntry) {})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return producer.FormatSnapshot(&table), nil
+}
+
+// SegmentsFrom describes the local segments that have offsets from offset on, oldest first. The first one's size
+// excludes the batches below offset.
+func (v *View) SegmentsFrom(offset int64) ([]SegmentInfo, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	i := v.list.find(offset)
+	all := slices.Clip(v.Segments()[i:])
+	for k := range all[:len(all)-1] {
+		all[k].EndOffset = all[k+1].BaseOffset // includes a gap left by compaction
+	}
+	if offset > all[0].BaseOffset {
+		position, err := v.endPosition(i, offset)
+		if err != nil {
+			return nil, err
+		}
+		all[0].BaseOffset, all[0].Size = offset, all[0].Size-position
+	}
+	return all, nil
+}

@@ -1,0 +1,58 @@
+package tier
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+)
+
+// formatVersion is the version of all documents in the store. A reader rejects any other.
+const formatVersion = 1
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// ErrCorrupt matches the errors for an object that fails its checksum or is malformed.
+var ErrCorrupt = errors.New("corrupt object")
+
+type envelope struct {
+	Version int             `json:"version"`
+	CRC32C  uint32          `json:"crc32c"`
+	Body    json.RawMessage `json:"body"`
+}
+
+// Encode returns v as a document: JSON with a format version and a checksum. It panics if v has no JSON encoding.
+func Encode(v any) []byte {
+	body, err := json.Marshal(v)
+	if err != nil {
+		panic(err)
+	}
+	return fmt.Appendf(nil, `{"version":%d,"crc32c":%d,"body":%s}`, formatVersion, crc32.Checksum(body, castagnoli), body)
+}
+
+// Decode parses a document written by Encode into v. A damaged document yields ErrCorrupt.
+func Decode(data []byte, v any) error {
+	var e envelope
+	if err := json.Unmarshal(data, &e); err != nil {
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	if e.Version != formatVersion {
+		return fmt.Errorf("format version %d is not supported; upgrade Stele", e.Version)
+	}
+	if sum := crc32.Checksum(e.Body, castagnoli); sum != e.CRC32C {
+		return fmt.Errorf("%w: checksum is %08x, want %08x", ErrCorrupt, sum, e.CRC32C)
+	}
+	if err := json.Unmarshal(e.Body, v); err != nil {
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	return nil
+}
+
+// randomName returns 64 random bits in hexadecimal.
+func randomName() string {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:])
+}
