@@ -327,7 +327,7 @@ func (t *table) validate(values map[string]string) error {
 }
 
 var brokerTable = newTable("broker", coreDefs, listenerDefs, logDefs, replicationDefs, groupCoordinatorDefs,
-	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs)
+	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs, authenticationDefs, tlsDefs, saslDefs)
 var topicTable = newTable("topic", topicDefs)
 var groupTable = newTable("group", groupDefs)
 

@@ -89,10 +89,16 @@ func (l Layers) synonyms(names []string, sensitive bool) []Synonym {
 }
 
 // usable reports whether a value from the metadata log applies. A log that Kafka wrote may hold invalid values, or
-// values of broker settings that are read-only in Stele; both count as not set.
+// values of broker settings that Stele does not change dynamically; both count as not set.
 func (t *table) usable(name, text string) bool {
 	d := t.byName[name]
-	return d == nil || d.Validate(text) == nil && (t != brokerTable || d.Scope != ReadOnly)
+	if t == brokerTable {
+		d, _ = LookupBroker(name)
+		if d != nil && (d.Scope == ReadOnly || d.IsListenerSecurity() && !strings.HasPrefix(name, listenerPrefix)) {
+			return false
+		}
+	}
+	return d == nil || d.Validate(text) == nil
 }
 
 // lookup finds the first explicit value of a broker setting.
@@ -241,8 +247,10 @@ func (l Layers) DescribeBroker() []Entry {
 				e.ReadOnly, e.Sensitive, e.Type, e.Doc = d.Scope == ReadOnly, d.Sensitive(), d.Type, d.Doc
 			}
 			e.Synonyms = l.synonyms([]string{name}, e.Sensitive)
-			e.Source, e.Value = e.Synonyms[0].Source, e.Synonyms[0].Value
-			out = append(out, e)
+			if len(e.Synonyms) > 0 {
+				e.Source, e.Value = e.Synonyms[0].Source, e.Synonyms[0].Value
+				out = append(out, e)
+			}
 		}
 	}
 	slices.SortFunc(out, func(a, b Entry) int { return strings.Compare(a.Name, b.Name) })

@@ -54,7 +54,7 @@ var ours = map[string]bool{
 // needRestart are the settings that are dynamic in Kafka and read-only in Stele.
 var needRestart = map[string]bool{
 	"listeners": true, "listener.security.protocol.map": true, "config.providers": true,
-	"num.recovery.threads.per.data.dir": true,
+	"num.recovery.threads.per.data.dir": true, "sasl.mechanism.inter.broker.protocol": true,
 }
 
 // Every Kafka setting is defined with the same type, default, sensitivity and update mode. All others are internal or
@@ -77,6 +77,8 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
+				"http.security.protocol", "connection.authentication.timeout.ms", "java.security.auth.login.config",
+				"java.security.krb5.conf",
 			},
 		},
 	} {

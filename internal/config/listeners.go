@@ -86,11 +86,28 @@ var securityProtocols = map[string]SecurityProtocol{
 	"PLAINTEXT": Plaintext, "SSL": SSL, "SASL_PLAINTEXT": SASLPlaintext, "SASL_SSL": SASLSSL,
 }
 
+// ParseSecurityProtocol returns the protocol with the given name, in any case.
+func ParseSecurityProtocol(name string) (SecurityProtocol, bool) {
+	p, ok := securityProtocols[trimmedUpper(name)]
+	return p, ok
+}
+
+func (p SecurityProtocol) String() string {
+	return [...]string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}[p]
+}
+
+// TLS reports whether connections are encrypted.
+func (p SecurityProtocol) TLS() bool { return p == SSL || p == SASLSSL }
+
+// SASL reports whether clients must authenticate with SASL.
+func (p SecurityProtocol) SASL() bool { return p == SASLPlaintext || p == SASLSSL }
+
 // ErrNoSecurityProtocol means that listener.security.protocol.map has no valid entry for a listener.
-var ErrNoSecurityProtocol = errors.New("no security protocol is configured for this listener")
+var ErrNoSecurityProtocol = errors.New("no security protocol is configured for this listener; " +
+	"add NAME:PROTOCOL with PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")
 
 // SecurityProtocol looks up a listener in listener.security.protocol.map. If the map is not set, controller listeners
-// default to PLAINTEXT.
+// default to PLAINTEXT, unless another listener is secured: the omission is then more likely a mistake.
 func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
 	for _, pair := range SplitList(b.String("listener.security.protocol.map")) {
 		name, protocol, _ := strings.Cut(pair, ":")
@@ -101,7 +118,9 @@ func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
 			return 0, fmt.Errorf("listener %s, protocol %q: %w", listener, protocol, ErrNoSecurityProtocol)
 		}
 	}
-	if !b.IsSet("listener.security.protocol.map") && b.isControllerListener(listener) {
+	secured := func(l Listener) bool { return securityProtocols[l.Name] != Plaintext }
+	if !b.IsSet("listener.security.protocol.map") && b.isControllerListener(listener) &&
+		!slices.ContainsFunc(b.ClientListeners(), secured) {
 		return Plaintext, nil
 	}
 	return 0, fmt.Errorf("listener %s: %w", listener, ErrNoSecurityProtocol)

@@ -219,7 +219,7 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	for _, p := range props {
 		if before, twice := seen[p.Key]; twice {
 			warnings = append(warnings, Warning{
-				fileName, p.Key, fmt.Sprintf("given twice, line %d replaces line %d", p.Line, before),
+				fileName, printableName(p.Key), fmt.Sprintf("given twice, line %d replaces line %d", p.Line, before),
 			})
 		}
 		seen[p.Key] = p.Line
@@ -227,6 +227,9 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	}
 	for _, pair := range src.Env {
 		name, value, ok := strings.Cut(pair, "=")
+		if name == "KAFKA_OPTS" {
+			b.adoptSystemProperties(value)
+		}
 		if ok && strings.HasPrefix(name, "STELE_") {
 			b.given[envName(name)] = given{value, "environment " + name}
 		}
@@ -252,10 +255,20 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	return b, warnings, nil
 }
 
-// envName converts a STELE_ variable to a setting name. It consults the table for names that contain underscores or
-// capitals.
+// printableName hides a name that may be part of a secret: a multi-line private key whose line continuations are
+// missing is parsed as a series of names.
+func printableName(name string) string {
+	if len(name) > 16 && !strings.Contains(name, ".") {
+		return "[hidden]"
+	}
+	return name
+}
+
+// envName converts a STELE_ variable to a setting name. As in Kafka's container image, _ stands for a dot, __ for an
+// underscore and ___ for a hyphen. It consults the table for names that contain underscores or capitals.
 func envName(env string) string {
-	plain := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(env, "STELE_"), "_", "."))
+	separators := strings.NewReplacer("___", "-", "__", "_", "_", ".")
+	plain := strings.ToLower(separators.Replace(strings.TrimPrefix(env, "STELE_")))
 	if _, ok := brokerTable.byName[plain]; ok {
 		return plain
 	}

@@ -41,8 +41,11 @@ func (b *Broker) validate() ([]Warning, error) {
 		}
 		d, known := LookupBroker(name)
 		if !known {
-			warnings = append(warnings, Warning{g.source, name, "not a known setting; ignored"})
+			warnings = append(warnings, Warning{g.source, printableName(name), "not a known setting; ignored"})
 			continue
+		}
+		if listener, _, prefixed := splitListenerPrefix(name); prefixed && !b.mentionsListener(listener) {
+			warnings = append(warnings, Warning{g.source, name, "ignored: no listener has the name " + listener})
 		}
 		if err := d.Validate(g.value); err != nil {
 			return warnings, &SourceError{g.source, err}
@@ -98,6 +101,11 @@ func (b *Broker) crossCheck() error {
 		}
 	}
 	controllers := SplitList(trimmedUpper(b.String("controller.listener.names")))
+	if len(controllers) > 0 {
+		if _, err := b.SecurityProtocol(controllers[0]); err != nil {
+			return fault("listener.security.protocol.map", err.Error())
+		}
+	}
 	if slices.Contains(roles, "controller") {
 		if len(controllers) == 0 {
 			return fault("controller.listener.names",
@@ -124,6 +132,14 @@ func (b *Broker) crossCheck() error {
 			if l.Host != "" && l.Wildcard() {
 				return fault("advertised.listeners", "must not advertise the unspecified address "+l.Host)
 			}
+		}
+	}
+	if b.IsSet("security.inter.broker.protocol") && b.HasRole("broker") {
+		want := securityProtocols[b.String("security.inter.broker.protocol")]
+		if got, err := b.SecurityProtocol(b.InterBrokerListener()); err == nil && got != want {
+			return fault("security.inter.broker.protocol", fmt.Sprintf("the inter-broker listener %s uses %v; "+
+				"remove this setting and select the listener with inter.broker.listener.name",
+				b.InterBrokerListener(), got))
 		}
 	}
 	if name := b.InterBrokerListener(); b.HasRole("broker") && !hasListener(b.AdvertisedListeners(), name) {

@@ -79,7 +79,8 @@ func splitListenerPrefix(name string) (listener, setting string, ok bool) {
 	return strings.Cut(rest, ".")
 }
 
-// LookupBroker returns the definition of a broker setting whose name may have a listener prefix (KIP-103).
+// LookupBroker returns the definition of a broker setting whose name may have a listener prefix (KIP-103), followed
+// by a SASL mechanism prefix (KIP-86).
 func LookupBroker(name string) (*Def, bool) {
 	_, setting, prefixed := splitListenerPrefix(name)
 	if !prefixed {
@@ -87,11 +88,14 @@ func LookupBroker(name string) (*Def, bool) {
 	}
 	base, ok := BrokerDef(setting)
 	if !ok {
+		base, ok = mechanismDef(setting)
+	}
+	if !ok {
 		return nil, false
 	}
 	d := *base
 	d.Name = name
-	if d.Support.Level == Effective && setting != "max.connections" {
+	if d.Support.Level == Effective && setting != "max.connections" && !base.IsListenerSecurity() {
 		d.Support = unsupported(setting + " cannot be set per listener")
 	}
 	return &d, true
@@ -108,6 +112,8 @@ func IgnoredDynamic(name, value string) string {
 		return d.Support.Reason
 	case d.Scope == ReadOnly:
 		return "it can only be set in the configuration file"
+	case d.IsListenerSecurity() && !strings.HasPrefix(name, listenerPrefix):
+		return NeedsListenerPrefix
 	case d.Validate(value) != nil:
 		return "its value is invalid"
 	}

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"crypto/hmac"
-	"crypto/sha512"
 	"slices"
 	"strings"
 	"time"
@@ -23,13 +22,6 @@ const userPrincipal = "User"
 type TokenReply struct {
 	Token metadata.DelegationTokenRecord
 	HMAC  []byte
-}
-
-// tokenHMAC derives a token's password from the shared secret. It is never stored.
-func tokenHMAC(secret, tokenID string) []byte {
-	mac := hmac.New(sha512.New, []byte(secret))
-	mac.Write([]byte(tokenID))
-	return mac.Sum(nil)
 }
 
 // tokenSecret returns delegation.token.secret.key, or an error if tokens are unavailable.
@@ -80,7 +72,7 @@ func (c *Controller) CreateDelegationToken(
 			at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
 	}
 	o.add(rec)
-	return o.boundedResult(TokenReply{*rec, tokenHMAC(secret, rec.TokenID)})
+	return o.boundedResult(TokenReply{*rec, rec.HMAC(secret)})
 }
 
 // findToken returns the unexpired token with the given HMAC, if principal is its owner or a renewer.
@@ -90,8 +82,8 @@ func (o *op) findToken(given []byte, principal string) (*metadata.DelegationToke
 		return nil, err
 	}
 	var found *metadata.DelegationTokenRecord
-	for id, rec := range o.img.DelegationTokens().All() {
-		if hmac.Equal(given, tokenHMAC(secret, id)) {
+	for _, rec := range o.img.DelegationTokens().All() {
+		if hmac.Equal(given, rec.HMAC(secret)) {
 			found = rec
 		}
 	}
@@ -164,9 +156,9 @@ func DescribeDelegationTokens(
 	image *metadata.Image, secret string, visible func(*metadata.DelegationTokenRecord) bool,
 ) []TokenReply {
 	var out []TokenReply
-	for id, rec := range image.DelegationTokens().All() {
+	for _, rec := range image.DelegationTokens().All() {
 		if visible(rec) {
-			out = append(out, TokenReply{*rec, tokenHMAC(secret, id)})
+			out = append(out, TokenReply{*rec, rec.HMAC(secret)})
 		}
 	}
 	return out

@@ -2,6 +2,8 @@ package metadata
 
 import (
 	"cmp"
+	"crypto/hmac"
+	"crypto/sha512"
 	"fmt"
 	"strings"
 
@@ -26,6 +28,13 @@ func (i *Image) ScramCredentials() Map[ScramKey, *UserScramCredentialRecord] { r
 
 // DelegationTokens returns the tokens by ID. The caller must not modify the records.
 func (i *Image) DelegationTokens() Map[string, *DelegationTokenRecord] { return i.tokens }
+
+// HMAC derives the token's password from delegation.token.secret.key (KIP-48). It is never stored.
+func (r *DelegationTokenRecord) HMAC(secret string) []byte {
+	mac := hmac.New(sha512.New, []byte(secret))
+	mac.Write([]byte(r.TokenID))
+	return mac.Sum(nil)
+}
 
 func (d *Delta) replaySecurity(rec Record) string {
 	i := &d.next

@@ -1,0 +1,146 @@
+package config
+
+import (
+	"slices"
+	"strings"
+)
+
+// The supported SASL mechanisms.
+const (
+	MechanismGSSAPI      = "GSSAPI"
+	MechanismOAuthBearer = "OAUTHBEARER"
+	MechanismPlain       = "PLAIN"
+	MechanismScram256    = "SCRAM-SHA-256"
+	MechanismScram512    = "SCRAM-SHA-512"
+)
+
+var mechanisms = []string{MechanismGSSAPI, MechanismOAuthBearer, MechanismPlain, MechanismScram256, MechanismScram512}
+
+// HTTPListener is the listener name under which http.listen finds its TLS settings.
+const HTTPListener = "HTTP"
+
+// NeedsListenerPrefix explains why a dynamic TLS or SASL setting without a listener prefix does not apply. It would
+// also change the listeners through which the mistake must be corrected.
+const NeedsListenerPrefix = "it can be changed dynamically only for one listener, with the prefix listener.name.NAME."
+
+func anyCase(words ...string) Check {
+	return Check{oneOf(words...).Text, func(v any) bool {
+		return slices.ContainsFunc(words, func(word string) bool { return strings.EqualFold(word, v.(string)) })
+	}}
+}
+
+// builtIn accepts the names of the Java classes whose behaviour Stele implements.
+func builtIn(classes ...string) Check {
+	return Check{
+		"one of these classes, because Stele cannot load Java plug-ins: " + strings.Join(classes, ", "),
+		oneOf(append(classes, "")...).ok,
+	}
+}
+
+// IsListenerSecurity reports whether d is a TLS or SASL setting that each listener can have its own value of.
+func (d *Def) IsListenerSecurity() bool {
+	name := d.Name
+	if _, setting, prefixed := splitListenerPrefix(name); prefixed {
+		if name = setting; brokerTable.byName[name] == nil {
+			_, name, _ = strings.Cut(name, ".")
+		}
+	}
+	return strings.HasPrefix(name, "ssl.") || name == "connections.max.reauth.ms" ||
+		strings.HasPrefix(name, "sasl.") && !strings.HasPrefix(name, "sasl.mechanism.")
+}
+
+// mechanismDef returns the definition of "MECHANISM.SETTING", such as "scram-sha-256.sasl.jaas.config".
+func mechanismDef(name string) (*Def, bool) {
+	mechanism, setting, _ := strings.Cut(name, ".")
+	d, ok := BrokerDef(setting)
+	perMechanism := ok && d.IsListenerSecurity() && !strings.HasPrefix(setting, "ssl.") &&
+		setting != "sasl.enabled.mechanisms" && setting != "sasl.server.max.receive.size"
+	return d, perMechanism && mechanism == strings.ToLower(mechanism) &&
+		slices.Contains(mechanisms, strings.ToUpper(mechanism))
+}
+
+// mentionsListener reports whether a listener of this name exists on this node or, as far as it knows, on another.
+func (b *Broker) mentionsListener(name string) bool {
+	name = trimmedUpper(name)
+	listeners, _ := ParseListeners(b.String("listeners"))
+	_, unmapped := b.SecurityProtocol(name)
+	return hasListener(listeners, name) || b.isControllerListener(name) || name == HTTPListener ||
+		b.IsSet("listener.security.protocol.map") && unmapped == nil
+}
+
+// ListenerOf returns the upper-case listener name in the prefix of a setting, or "" if it has no such prefix.
+func ListenerOf(setting string) string {
+	listener, _, _ := splitListenerPrefix(setting)
+	return strings.ToUpper(listener)
+}
+
+// Listener returns the effective settings of a listener and, unless mechanism is empty, of one SASL mechanism on it.
+// The most specific name wins, whatever its layer: listener.name.LISTENER.MECHANISM.NAME, listener.name.LISTENER.NAME,
+// NAME.
+func (l Layers) Listener(listener, mechanism string) Values {
+	return Values{table: brokerTable, fallback: brokerDefault, lookup: func(name string) (string, bool) {
+		if text, ok := l.ListenerOverride(listener, mechanism, name); ok {
+			return text, true
+		}
+		return l.lookup(name)
+	}}
+}
+
+// ListenerOverride returns the value of a setting that is given with the prefix of this listener.
+func (l Layers) ListenerOverride(listener, mechanism, name string) (string, bool) {
+	names := []string{name}
+	if mechanism != "" {
+		names = []string{strings.ToLower(mechanism) + "." + name, name}
+	}
+	for _, name := range names {
+		for _, listener := range []string{strings.ToLower(listener), listener} {
+			if text, ok := l.lookup(listenerPrefix + listener + "." + name); ok {
+				return text, true
+			}
+		}
+	}
+	return "", false
+}
+
+// ClientValues returns the TLS and SASL settings among a Kafka client's properties, which have the broker's names and
+// defaults. The error is a *ValueError, or an *UnsupportedError for a setting that would not take effect.
+func ClientValues(properties map[string]string) (Values, error) {
+	for _, d := range brokerTable.sorted {
+		text, given := properties[d.Name]
+		if !given || !d.IsListenerSecurity() {
+			continue
+		}
+		if err := d.Validate(text); err != nil {
+			return Values{}, err
+		}
+		if err := d.CheckChange(text); err != nil && d.Support.Level == Unsupported {
+			return Values{}, err
+		}
+	}
+	lookup := func(name string) (string, bool) {
+		text, ok := properties[name]
+		return text, ok
+	}
+	return Values{table: brokerTable, lookup: lookup, fallback: brokerDefault}, nil
+}
+
+// SystemProperties returns the settings that Kafka takes as JVM system properties, from options such as
+// "-Djava.security.auth.login.config=/etc/kafka/jaas.conf".
+func SystemProperties(options string) map[string]string {
+	found := map[string]string{}
+	for option := range strings.FieldsSeq(options) {
+		name, value, _ := strings.Cut(option, "=")
+		if name == "-Djava.security.auth.login.config" || name == "-Djava.security.krb5.conf" {
+			found[name[len("-D"):]] = strings.TrimPrefix(value, "=") // Java allows a second = here
+		}
+	}
+	return found
+}
+
+func (b *Broker) adoptSystemProperties(options string) {
+	for name, value := range SystemProperties(options) {
+		if _, set := b.given[name]; !set {
+			b.given[name] = given{value, "environment KAFKA_OPTS"}
+		}
+	}
+}

@@ -1,0 +1,225 @@
+package authn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+
+	krbclient "github.com/jcmturner/gokrb5/v8/client"
+	"github.com/jcmturner/gokrb5/v8/credentials"
+	"github.com/twmb/franz-go/pkg/sasl"
+	saslkerberos "github.com/twmb/franz-go/pkg/sasl/kerberos"
+	saslplain "github.com/twmb/franz-go/pkg/sasl/plain"
+	saslscram "github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/stelelog/stele/internal/config"
+)
+
+// Client holds the credentials for connections to a listener. It is safe for concurrent use.
+type Client struct {
+	Protocol config.SecurityProtocol
+	// SASL is nil unless Protocol uses SASL. Close releases it, so it does not implement sasl.ClosingMechanism.
+	SASL sasl.Mechanism
+	// Warnings describe parts of the settings that have no effect.
+	Warnings []string
+
+	tls      *tlsMaterial
+	kerberos *krbclient.Client
+}
+
+// NewClient loads the credentials that a Kafka client's properties describe: security.protocol, sasl.mechanism, ssl.*
+// and sasl.*, in the spelling of the Java client or of librdkafka. It ignores other properties, and contacts no server.
+func NewClient(properties map[string]string, env Env) (*Client, error) {
+	l := newLoader(env)
+	protocol, ok := config.ParseSecurityProtocol(cmp.Or(properties["security.protocol"], "PLAINTEXT"))
+	if !ok {
+		return nil, errors.New("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")
+	}
+	given := config.SystemProperties(l.env.Getenv("KAFKA_OPTS"))
+	maps.Copy(given, properties)
+	if err := l.translateLibrdkafka(given); err != nil {
+		return nil, err
+	}
+	v, err := config.ClientValues(given)
+	if err != nil {
+		return nil, err
+	}
+	c := &Client{Protocol: protocol}
+	if protocol.TLS() {
+		if c.tls, err = l.tls(v); err != nil {
+			return nil, err
+		}
+	}
+	if protocol.SASL() {
+		mechanism := strings.ToUpper(strings.TrimSpace(cmp.Or(given["sasl.mechanism"], config.MechanismGSSAPI)))
+		m, err := l.module(jaasSource{
+			inline: v.String("sasl.jaas.config"), file: v.String("java.security.auth.login.config"),
+			sections: []string{"KafkaClient"},
+		}, mechanism)
+		if err != nil {
+			return nil, err
+		}
+		if m.options == nil {
+			m.options = librdkafkaLogin(given)
+		}
+		if err := l.login(c, mechanism, v, m); err != nil {
+			return nil, fmt.Errorf("sasl.mechanism %s: %w", mechanism, err)
+		}
+	}
+	c.Warnings = l.warnings
+	return c, nil
+}
+
+// librdkafkaNames maps librdkafka's properties to those of the Java client. The values of locations are file names.
+var librdkafkaNames = map[string]string{
+	"sasl.mechanisms":                "sasl.mechanism",
+	"sasl.oauthbearer.client.id":     "sasl.oauthbearer.client.credentials.client.id",
+	"sasl.oauthbearer.client.secret": "sasl.oauthbearer.client.credentials.client.secret",
+	"ssl.ca.location":                "ssl.truststore.certificates",
+	"ssl.ca.pem":                     "ssl.truststore.certificates",
+	"ssl.certificate.location":       "ssl.keystore.certificate.chain",
+	"ssl.certificate.pem":            "ssl.keystore.certificate.chain",
+	"ssl.key.location":               "ssl.keystore.key",
+	"ssl.key.pem":                    "ssl.keystore.key",
+}
+
+// librdkafkaOptions maps librdkafka's properties to JAAS options.
+var librdkafkaOptions = map[string]string{
+	"sasl.username": "username", "sasl.password": "password",
+	"sasl.kerberos.keytab": "keyTab", "sasl.kerberos.principal": "principal",
+}
+
+// IsClientProperty reports whether NewClient reads a property.
+func IsClientProperty(name string) bool {
+	d, known := config.BrokerDef(name)
+	return known && d.IsListenerSecurity() || librdkafkaNames[name] != "" || librdkafkaOptions[name] != "" ||
+		name == "security.protocol" || name == "sasl.mechanism" || known && strings.HasPrefix(name, "java.security.")
+}
+
+func (l *loader) translateLibrdkafka(properties map[string]string) error {
+	for name, java := range librdkafkaNames {
+		value, given := properties[name]
+		if given && strings.HasSuffix(name, ".location") {
+			data, err := l.read(value)
+			if err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+			value = string(data)
+		}
+		if given {
+			properties[java] = value
+		}
+	}
+	if properties["ssl.endpoint.identification.algorithm"] == "none" {
+		properties["ssl.endpoint.identification.algorithm"] = ""
+	}
+	return nil
+}
+
+func librdkafkaLogin(properties map[string]string) map[string]string {
+	options := map[string]string{"useTicketCache": "true"}
+	for name, option := range librdkafkaOptions {
+		options[option] = properties[name]
+	}
+	return options
+}
+
+// login sets c.SASL.
+func (l *loader) login(c *Client, mechanism string, v config.Values, m loginModule) (err error) {
+	user, password := m.options["username"], m.options["password"]
+	scram := saslscram.Auth{User: user, Pass: password, IsToken: m.enabled("tokenauth")}
+	switch mechanism {
+	case config.MechanismGSSAPI:
+		return l.kerberosLogin(c, v, m)
+	case config.MechanismOAuthBearer:
+		c.SASL, err = l.oauthLogin(v, m)
+		return err
+	case config.MechanismPlain:
+		c.SASL = saslplain.Auth{User: user, Pass: password}.AsMechanism()
+	case config.MechanismScram256:
+		c.SASL = scram.AsSha256Mechanism()
+	case config.MechanismScram512:
+		c.SASL = scram.AsSha512Mechanism()
+	default:
+		return errors.New("the supported mechanisms are PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER and GSSAPI")
+	}
+	if user == "" || password == "" {
+		return errNoPassword
+	}
+	return nil
+}
+
+func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error {
+	service := cmp.Or(v.String("sasl.kerberos.service.name"), m.options["serviceName"])
+	if service == "" {
+		return errors.New("set sasl.kerberos.service.name, usually to kafka")
+	}
+	settings, err := l.krb5Config(v)
+	if err != nil {
+		return err
+	}
+	// Active Directory does not support FAST negotiation.
+	withoutFAST := krbclient.DisablePAFXFAST(true)
+	if m.options["keyTab"] != "" || !m.enabled("useTicketCache") {
+		kt, name, realm, err := l.keytab(m, settings.LibDefaults.DefaultRealm)
+		if err != nil {
+			return err
+		}
+		c.kerberos = krbclient.NewWithKeytab(name, realm, kt, settings, withoutFAST)
+	} else {
+		path := cmp.Or(m.options["ticketCache"], l.env.Getenv("KRB5CCNAME"), "/tmp/krb5cc_"+strconv.Itoa(os.Getuid()))
+		cache, err := l.ticketCache(strings.TrimPrefix(path, "FILE:"))
+		if err == nil {
+			c.kerberos, err = krbclient.NewFromCCache(cache, settings, withoutFAST)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot use the Kerberos ticket cache %s: %w; run kinit with a FILE: cache, or "+
+				"configure a keytab", path, err)
+		}
+	}
+	c.SASL = saslkerberos.Auth{Client: c.kerberos, Service: service}.AsMechanism()
+	return nil
+}
+
+func (l *loader) ticketCache(path string) (cache *credentials.CCache, err error) {
+	defer recoverInvalid(&err)
+	data, err := l.read(path)
+	if err != nil {
+		return nil, err
+	}
+	cache = new(credentials.CCache)
+	return cache, cache.Unmarshal(data)
+}
+
+// Secure performs the TLS handshake on conn, which is connected to address (host:port), if the protocol uses TLS. On
+// failure it closes conn and returns a *HandshakeError.
+func (c *Client) Secure(ctx context.Context, conn net.Conn, address string) (net.Conn, error) {
+	if c.tls == nil {
+		return conn, nil
+	}
+	return c.tls.handshake(ctx, conn, address)
+}
+
+// Dialer returns a function that connects with dial and then calls Secure.
+func (c *Client) Dialer(dial DialFunc) DialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return c.Secure(ctx, conn, address)
+	}
+}
+
+// Close stops the renewal of Kerberos tickets. Open connections are not affected.
+func (c *Client) Close() {
+	if c != nil && c.kerberos != nil {
+		c.kerberos.Destroy()
+	}
+}

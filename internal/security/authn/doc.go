@@ -1,0 +1,60 @@
+// Package authn implements TLS and SASL with Kafka's settings, for listeners and for clients. Start with [Listener]
+// and [Client]. Package network carries the messages; this package never reads a Kafka request.
+//
+// Invariants:
+//   - A [Server] and a [Client] are immutable. A Listener replaces both at once, and only by a pair that loaded
+//     completely, so open connections are never affected by a reload.
+//   - No error and no log message contains a password, key or token. A client is told less than the log: see [Failure].
+//
+// The package starts no goroutines, except that the Kerberos library renews tickets until the client is closed.
+package authn
+
+import (
+	"context"
+	"net"
+	"os"
+)
+
+// DialFunc opens a network connection; (*net.Dialer).DialContext is one.
+type DialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+// Env supplies files and the network. The zero value uses those of the operating system.
+type Env struct {
+	ReadFile func(name string) ([]byte, error)
+	Dial     DialFunc // to OAuth servers
+	Getenv   func(name string) string
+}
+
+func (e Env) withDefaults() Env {
+	if e.ReadFile == nil {
+		e.ReadFile = os.ReadFile
+	}
+	if e.Dial == nil {
+		e.Dial = (&net.Dialer{}).DialContext
+	}
+	if e.Getenv == nil {
+		e.Getenv = os.Getenv
+	}
+	return e
+}
+
+// loader builds a Server or a Client, and records the files that the result depends on.
+type loader struct {
+	env      Env
+	files    map[string][]byte
+	warnings []string
+}
+
+func newLoader(env Env) *loader { return &loader{env: env.withDefaults(), files: map[string][]byte{}} }
+
+// read returns the content of a file. Repeated calls return the same bytes.
+func (l *loader) read(name string) ([]byte, error) {
+	if data, ok := l.files[name]; ok {
+		return data, nil
+	}
+	data, err := l.env.ReadFile(name)
+	if err == nil {
+		l.files[name] = data
+	}
+	return data, err
+}

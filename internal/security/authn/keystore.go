@@ -1,0 +1,248 @@
+package authn
+
+import (
+	"bytes"
+	"cmp"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pavlo-v-chernykh/keystore-go/v4"
+	"software.sslmate.com/src/go-pkcs12"
+
+	"github.com/stelelog/stele/internal/config"
+)
+
+// A store is the content of a key store or a trust store.
+type store struct {
+	keys         []any
+	certificates []*x509.Certificate
+}
+
+// keyPairs loads the key store. It returns none if no key store is configured.
+func (l *loader) keyPairs(v config.Values) ([]tls.Certificate, error) {
+	path, key := v.String("ssl.keystore.location"), v.String("ssl.keystore.key")
+	chain, keyPassword := v.String("ssl.keystore.certificate.chain"), v.String("ssl.key.password")
+	var s store
+	var err error
+	origin := "ssl.keystore.location " + path
+	switch {
+	case key != "" || chain != "":
+		origin = "ssl.keystore.key and ssl.keystore.certificate.chain"
+		s, err = parsePEM(key+"\n"+chain, keyPassword, true)
+	case path != "":
+		s, err = l.readStore(v, "ssl.keystore", true)
+	default:
+		return nil, nil
+	}
+	var pairs []tls.Certificate
+	if err == nil {
+		pairs, err = s.pairs()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", origin, err)
+	}
+	return pairs, nil
+}
+
+// trusted loads the trust store. It returns none if no trust store is configured.
+func (l *loader) trusted(v config.Values) ([]*x509.Certificate, error) {
+	path, inline := v.String("ssl.truststore.location"), v.String("ssl.truststore.certificates")
+	var s store
+	var err error
+	origin := "ssl.truststore.location " + path
+	switch {
+	case inline != "":
+		origin = "ssl.truststore.certificates"
+		s, err = parsePEM(inline, "", false)
+	case path != "":
+		s, err = l.readStore(v, "ssl.truststore", false)
+	default:
+		return nil, nil
+	}
+	if err == nil && len(s.certificates) == 0 {
+		err = errors.New("it contains no certificate")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", origin, err)
+	}
+	return s.certificates, nil
+}
+
+var jksMagic = []byte{0xfe, 0xed, 0xfe, 0xed}
+
+// readStore reads the file that the settings with the given prefix describe.
+func (l *loader) readStore(v config.Values, prefix string, withKeys bool) (s store, err error) {
+	data, err := l.read(v.String(prefix + ".location"))
+	if err != nil {
+		return store{}, err
+	}
+	password, keyPassword := v.String(prefix+".password"), v.String("ssl.key.password")
+	switch {
+	case strings.EqualFold(v.String(prefix+".type"), "PEM"):
+		return parsePEM(string(data), keyPassword, withKeys)
+	case pemBlock.Match(data):
+		return store{}, fmt.Errorf("the file is in PEM format; set %s.type=PEM", prefix)
+	case bytes.HasPrefix(data, jksMagic):
+		s, err = parseJKS(data, password, cmp.Or(keyPassword, password), withKeys)
+	default:
+		s, err = parsePKCS12(data, password, withKeys)
+	}
+	if errors.Is(err, pkcs12.ErrIncorrectPassword) {
+		err = fmt.Errorf("%s.password is missing or wrong, or the file is damaged", prefix)
+	}
+	return s, err
+}
+
+// recoverInvalid converts a panic to an error. The key store and Kerberos libraries panic on some damaged input.
+func recoverInvalid(err *error) {
+	if recover() != nil {
+		*err = errors.New("the data is damaged")
+	}
+}
+
+func parseJKS(data []byte, password, keyPassword string, withKeys bool) (s store, err error) {
+	defer recoverInvalid(&err)
+	ks := keystore.New(keystore.WithOrderedAliases())
+	// As in Java, certificates can be read without the password, which only protects the integrity of the file.
+	if err := ks.Load(bytes.NewReader(data), []byte(password)); err != nil {
+		if !strings.Contains(err.Error(), "invalid digest") {
+			return store{}, fmt.Errorf("the JKS file is damaged: %w", err)
+		}
+		if password != "" {
+			return store{}, pkcs12.ErrIncorrectPassword
+		}
+	}
+	for _, alias := range ks.Aliases() {
+		chain, _ := ks.GetPrivateKeyEntryCertificateChain(alias) // fails for the other kind of entry
+		if entry, err := ks.GetTrustedCertificateEntry(alias); err == nil {
+			chain = []keystore.Certificate{entry.Certificate}
+		} else if !withKeys {
+			chain = chain[:min(1, len(chain))] // Java trusts only the first certificate of a key entry
+		}
+		for _, c := range chain {
+			if err := s.addCertificate(c.Content); err != nil {
+				return store{}, fmt.Errorf("entry %s: %w", alias, err)
+			}
+		}
+		if !withKeys || !ks.IsPrivateKeyEntry(alias) {
+			continue
+		}
+		entry, err := ks.GetPrivateKeyEntry(alias, []byte(keyPassword))
+		if err != nil {
+			return store{}, fmt.Errorf("entry %s: %w", alias, errKeyPassword)
+		}
+		key, err := x509.ParsePKCS8PrivateKey(entry.PrivateKey)
+		if err != nil {
+			return store{}, fmt.Errorf("entry %s: %w", alias, err)
+		}
+		s.keys = append(s.keys, key)
+	}
+	return s, nil
+}
+
+func parsePKCS12(data []byte, password string, withKeys bool) (s store, err error) {
+	defer recoverInvalid(&err)
+	if !withKeys {
+		if s.certificates, err = pkcs12.DecodeTrustStore(data, password); err == nil {
+			return s, nil
+		}
+	}
+	// One file may serve as both key store and trust store.
+	key, first, others, chainErr := pkcs12.DecodeChain(data, password)
+	if err = cmp.Or(err, chainErr); chainErr == nil {
+		return store{[]any{key}, append([]*x509.Certificate{first}, others...)}, nil
+	}
+	if !errors.Is(err, pkcs12.ErrIncorrectPassword) {
+		err = fmt.Errorf("it is not a usable JKS or PKCS12 file: %w", err)
+	}
+	return store{}, err
+}
+
+// pemBlock also matches blocks without line breaks, as they result from continued lines in a properties file.
+var pemBlock = regexp.MustCompile(`(?s)-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END [A-Z0-9 ]+-----`)
+
+var errKeyPassword = errors.New("the private key is encrypted, and ssl.key.password is missing or wrong")
+
+func parsePEM(text, password string, withKeys bool) (s store, err error) {
+	defer recoverInvalid(&err)
+	for _, block := range pemBlock.FindAllStringSubmatch(text, -1) {
+		kind, isKey := block[1], strings.HasSuffix(block[1], "PRIVATE KEY")
+		if kind != "CERTIFICATE" && (!isKey || !withKeys) {
+			continue
+		}
+		if strings.Contains(block[2], "Proc-Type:") {
+			return store{}, errors.New("the key has OpenSSL's legacy encryption; convert it with `openssl pkcs8 -topk8`")
+		}
+		der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(block[2]), ""))
+		if err != nil {
+			return store{}, fmt.Errorf("a %s block is not valid base64", kind)
+		}
+		var key any
+		switch kind {
+		case "CERTIFICATE":
+			err = s.addCertificate(der)
+		case "ENCRYPTED PRIVATE KEY":
+			key, err = decryptKey(der, password)
+		case "RSA PRIVATE KEY":
+			key, err = x509.ParsePKCS1PrivateKey(der)
+		case "EC PRIVATE KEY":
+			key, err = x509.ParseECPrivateKey(der)
+		default:
+			key, err = x509.ParsePKCS8PrivateKey(der)
+		}
+		if err != nil {
+			return store{}, err
+		}
+		if isKey {
+			s.keys = append(s.keys, key)
+		}
+	}
+	if strings.Count(text, "-----BEGIN ") != strings.Count(text, "-----END ") {
+		return store{}, errors.New("a PEM block is incomplete")
+	}
+	return s, nil
+}
+
+func (s *store) addCertificate(der []byte) error {
+	c, err := x509.ParseCertificate(der)
+	if err == nil {
+		s.certificates = append(s.certificates, c)
+	}
+	return err
+}
+
+// pairs combines each key with its certificate and that certificate's issuers, whatever their order in the store.
+func (s store) pairs() (pairs []tls.Certificate, err error) {
+	if len(s.keys) == 0 {
+		return nil, errors.New("it contains no private key")
+	}
+	for _, key := range s.keys {
+		signer, ok := key.(crypto.Signer)
+		if !ok {
+			return nil, fmt.Errorf("a key of type %T cannot be used for TLS", key)
+		}
+		public := signer.Public().(interface{ Equal(crypto.PublicKey) bool })
+		at := slices.IndexFunc(s.certificates, func(c *x509.Certificate) bool { return public.Equal(c.PublicKey) })
+		if at < 0 {
+			return nil, errors.New("no certificate matches the private key")
+		}
+		pair := tls.Certificate{PrivateKey: key, Leaf: s.certificates[at]}
+		for unused := slices.Clone(s.certificates); at >= 0; {
+			c := unused[at]
+			pair.Certificate = append(pair.Certificate, c.Raw)
+			unused = slices.DeleteFunc(unused, c.Equal)
+			at = slices.IndexFunc(unused, func(issuer *x509.Certificate) bool {
+				return bytes.Equal(issuer.RawSubject, c.RawIssuer) && c.CheckSignatureFrom(issuer) == nil
+			})
+		}
+		pairs = append(pairs, pair)
+	}
+	return pairs, nil
+}

@@ -1,0 +1,153 @@
+package authn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+	"github.com/twmb/franz-go/pkg/sasl"
+	bearer "github.com/twmb/franz-go/pkg/sasl/oauth"
+	"golang.org/x/oauth2"
+	"golang.org/x/oauth2/clientcredentials"
+
+	"github.com/stelelog/stele/internal/config"
+)
+
+// A tokenSource returns a bearer token for a new SASL session.
+type tokenSource func(context.Context) (string, error)
+
+func (l *loader) oauthLogin(v config.Values, m loginModule) (sasl.Mechanism, error) {
+	source, err := l.tokenSource(v, m)
+	if err != nil {
+		return nil, err
+	}
+	extensions := map[string]string{}
+	for option, value := range m.options {
+		for _, prefix := range []string{"extension_", "unsecuredLoginExtension_"} {
+			if name, ok := strings.CutPrefix(option, prefix); ok {
+				extensions[name] = value
+			}
+		}
+	}
+	return bearer.Oauth(func(ctx context.Context) (bearer.Auth, error) {
+		token, err := source(ctx)
+		return bearer.Auth{Token: token, Extensions: extensions}, err
+	}), nil
+}
+
+func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error) {
+	const setting = "sasl.oauthbearer.token.endpoint.url"
+	handler := v.String("sasl.login.callback.handler.class")
+	if handler == config.UnsecuredLoginHandler || handler == "" && v.String(setting) == "" && mentionsUnsecured(m) {
+		return unsignedTokens(m)
+	}
+	u, file, err := endpointURL(v, setting)
+	if err != nil {
+		return nil, err
+	}
+	if read := l.env.ReadFile; file != "" {
+		return func(context.Context) (string, error) {
+			token, err := read(file) // each time, because another process renews it
+			return strings.TrimSpace(string(token)), err
+		}, nil
+	}
+	credentials := clientcredentials.Config{
+		TokenURL:     u.String(),
+		ClientID:     cmp.Or(v.String("sasl.oauthbearer.client.credentials.client.id"), m.options["clientId"]),
+		ClientSecret: cmp.Or(v.String("sasl.oauthbearer.client.credentials.client.secret"), m.options["clientSecret"]),
+		Scopes:       strings.Fields(cmp.Or(v.String("sasl.oauthbearer.scope"), m.options["scope"])),
+	}
+	if credentials.ClientID == "" || credentials.ClientSecret == "" {
+		return nil, errors.New("set sasl.oauthbearer.client.credentials.client.id and .client.secret, or the JAAS " +
+			"options clientId and clientSecret")
+	}
+	client, err := l.oauthClient(v, m)
+	if err != nil {
+		return nil, err
+	}
+	return cachedTokens(func(ctx context.Context) (*oauth2.Token, error) {
+		token, err := credentials.Token(context.WithValue(ctx, oauth2.HTTPClient, client))
+		if rejected, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
+			// The library's message has the whole response, which may echo the credentials.
+			err = fmt.Errorf("HTTP status %s %s", rejected.Response.Status, rejected.ErrorCode)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("cannot obtain a token from %s: %w", u.Redacted(), err)
+		}
+		return token, nil
+	}), nil
+}
+
+// tokenRetryPause keeps the connections of a node from flooding an OAuth server that fails.
+const tokenRetryPause = time.Second
+
+// cachedTokens reuses a token for the first half of its lifetime, and for the rest of it while obtain fails. Sessions
+// are renewed late in the lifetime of their token, so a renewal always gets a new one.
+func cachedTokens(obtain func(context.Context) (*oauth2.Token, error)) tokenSource {
+	lock := make(chan struct{}, 1)
+	var token string
+	var renew, expires time.Time
+	var failure error
+	return func(ctx context.Context) (string, error) {
+		select {
+		case lock <- struct{}{}:
+			defer func() { <-lock }()
+		case <-ctx.Done():
+			return "", ctx.Err()
+		}
+		if !time.Now().Before(renew) {
+			fresh, err := obtain(ctx)
+			if failure, renew = err, time.Now().Add(tokenRetryPause); err == nil {
+				token, expires = fresh.AccessToken, fresh.Expiry
+				var claims jwt.RegisteredClaims
+				if _, _, err := jwt.NewParser().ParseUnverified(token, &claims); err == nil && claims.ExpiresAt != nil {
+					expires = claims.ExpiresAt.Time
+				}
+				renew = time.Now().Add(time.Until(expires) / 2)
+			}
+		}
+		if failure != nil && !time.Now().Before(expires) {
+			return "", failure
+		}
+		return token, nil
+	}
+}
+
+// unsignedTokens builds tokens from the unsecuredLogin options of a login module (KIP-255).
+func unsignedTokens(m loginModule) (tokenSource, error) {
+	lifetime, err := strconv.ParseUint(cmp.Or(m.options["unsecuredLoginLifetimeSeconds"], "3600"), 10, 31)
+	if err != nil {
+		return nil, errors.New("the JAAS option unsecuredLoginLifetimeSeconds must be a number of at least 0")
+	}
+	fixed := map[string]any{}
+	for option, value := range m.options {
+		switch kind, name, _ := strings.Cut(option, "_"); kind {
+		case "unsecuredLoginStringClaim":
+			fixed[name] = value
+		case "unsecuredLoginNumberClaim":
+			if fixed[name], err = strconv.ParseFloat(value, 64); err != nil {
+				return nil, fmt.Errorf("the JAAS option %s must be a number", option)
+			}
+		case "unsecuredLoginListClaim":
+			if value != "" { // the first character is the separator
+				fixed[name] = strings.Split(value[1:], value[:1])
+			}
+		}
+	}
+	if claim := cmp.Or(m.options["unsecuredLoginPrincipalClaimName"], "sub"); fixed[claim] == nil {
+		return nil, fmt.Errorf("an unsigned token needs the JAAS option unsecuredLoginStringClaim_%s", claim)
+	}
+	return func(context.Context) (string, error) {
+		now := time.Now().Unix()
+		claims := jwt.MapClaims{"iat": now, "exp": now + int64(lifetime)}
+		for name, value := range fixed {
+			claims[name] = value
+		}
+		return jwt.NewWithClaims(jwt.SigningMethodNone, claims).SignedString(jwt.UnsafeAllowNoneSignatureType)
+	}, nil
+}
