@@ -154,6 +154,10 @@ func (b *Broker) Ready(ctx context.Context) error {
 		if b.Epoch() >= 0 {
 			break // registered; catching up includes log recovery, which has no time limit
 		}
+		if b.observer.denied.seen() {
+			return fmt.Errorf("broker %d could not register within %s: %s", b.opts.NodeID, b.opts.RegistrationTimeout,
+				denialAdvice)
+		}
 		reason := "no controller responded"
 		if rejected := b.life.rejected.Load(); rejected != nil {
 			reason = *rejected

@@ -37,6 +37,7 @@ type channel struct {
 	dialer wire.Dialer
 	target func() (addr string, changed <-chan struct{}) // quorum leader known to the observer
 	logger *slog.Logger
+	denied denialLog
 
 	life    context.Context // ends when the channel is closed
 	end     context.CancelFunc
@@ -116,6 +117,7 @@ func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, err
 		}
 		return nil, err
 	}
+	c.denied.check(c.logger, first, resp)
 	if topLevelError(resp) == kerr.NotController.Code {
 		c.drop(conn)
 		return nil, errNotController
@@ -200,6 +202,10 @@ func topLevelError(resp kmsg.Response) int16 {
 		return resp.ErrorCode
 	case *kmsg.EnvelopeResponse:
 		return resp.ErrorCode
+	case *kmsg.CreateTopicsResponse:
+		if len(resp.Topics) == 1 {
+			return resp.Topics[0].ErrorCode
+		}
 	}
 	return 0
 }

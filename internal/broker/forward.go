@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // Forwarded is a client's request on its way to the active controller (KIP-590).
@@ -17,6 +19,8 @@ type Forwarded struct {
 	PrincipalType string
 	PrincipalName string
 	ClientAddress net.IP
+	// OnDenials, unless nil, receives the tagged field wire.TagDenials if the response has it.
+	OnDenials func(field []byte)
 }
 
 // ErrVersionUnknownToController means that the controller does not support a forwarded request's version. The client's
@@ -35,6 +39,11 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 		return nil, err
 	}
 	response := resp.(*kmsg.EnvelopeResponse)
+	response.UnknownTags.Each(func(tag uint32, field []byte) {
+		if tag == wire.TagDenials && f.OnDenials != nil {
+			f.OnDenials(field)
+		}
+	})
 	switch response.ErrorCode {
 	case 0:
 		return response.ResponseData, nil
@@ -43,6 +52,18 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	default:
 		return nil, fmt.Errorf("forwarding to the controller: %w", kerr.ErrorForCode(response.ErrorCode))
 	}
+}
+
+// CreateInternalTopic sends a request for one topic to the active controller with the broker's own principal, which
+// needs CREATE on the cluster. It retries like Forward.
+func (b *Broker) CreateInternalTopic(
+	ctx context.Context, req *kmsg.CreateTopicsRequest,
+) (*kmsg.CreateTopicsResponse, error) {
+	resp, err := b.forwarding.Do(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*kmsg.CreateTopicsResponse), nil
 }
 
 // encodePrincipal writes the DefaultPrincipalData message, version 0: int16

@@ -47,6 +47,7 @@ type leaderEndpoint struct {
 	epoch   int32 // session epoch of the next request
 	sent    map[kafka.TopicIDPartition]replica.FollowQuery
 	buf     []byte // response buffer, reused across fetches
+	denied  denialLog
 }
 
 var errLeaderUnknown = errors.New("broker is unregistered, fenced or has no inter-broker listener")
@@ -113,6 +114,7 @@ func (l *leaderEndpoint) request(
 		l.Close() // the abandoned response would block the next request
 		return nil, err
 	}
+	l.denied.check(l.broker.opts.Logger, l.id, resp)
 	return resp, nil
 }
 

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -12,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// AdminClientID is the client ID that may produce to internal topics, as in Kafka.
+// AdminClientID is the client ID that a request to produce to an internal topic must have, as in Kafka.
 const AdminClientID = "__admin_client"
 
 const (
@@ -45,7 +46,8 @@ func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener st
 			if !ok || len(page.Events) == 0 {
 				return
 			}
-			if err := produceEvents(ctx, leaders, partition.Leader, topic.ID, page.Events); err != nil {
+			events := slices.DeleteFunc(page.Events, func(e *ledger.Event) bool { return e.Kind.Unprivileged() })
+			if err := produceEvents(ctx, leaders, partition.Leader, topic.ID, events); err != nil {
 				b.opts.Logger.Debug("failed to write events; keeping them in memory", "topic", ledger.Topic,
 					"cause", err)
 				return
@@ -71,6 +73,9 @@ func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener st
 }
 
 func produceEvents(ctx context.Context, leaders *peers, leader int32, topic [16]byte, events []*ledger.Event) error {
+	if len(events) == 0 {
+		return nil
+	}
 	batch := record.NewBuilder(record.BuilderOptions{})
 	for _, e := range events {
 		value, err := json.Marshal(e)

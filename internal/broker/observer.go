@@ -35,6 +35,7 @@ type observer struct {
 	apply   func(batches []record.Batch, highWatermark int64) error
 	restore func(snapshot []byte, endOffset int64, lastEpoch int32) error
 	logger  *slog.Logger
+	denied  denialLog
 
 	state *observerState
 	addrs map[int32]string            // last known address of each controller
@@ -170,6 +171,7 @@ func (o *observer) request(ctx context.Context, req kmsg.Request, wait time.Dura
 		o.leaderLost()
 		return nil, err
 	}
+	o.denied.check(o.logger, o.connAddr, resp)
 	return resp, nil
 }
 
@@ -184,9 +186,6 @@ func (o *observer) fetch(ctx context.Context) error {
 		if errors.Is(err, kerr.InconsistentClusterID) && !o.otherCluster.Swap(true) {
 			o.logger.Error("cluster.id mismatch with the controller", "address", o.connAddr,
 				"cluster", o.opts.ClusterID)
-		}
-		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
-			return fatalf("this node may not fetch the metadata log: %v", err)
 		}
 		return fmt.Errorf("fetching the metadata log: %w", err)
 	}

@@ -17,6 +17,7 @@ type peers struct {
 	broker   *Broker
 	listener string // inter-broker listener name
 	clientID string
+	denied   denialLog
 
 	mu     sync.Mutex
 	byID   map[int32]*peer
@@ -50,6 +51,7 @@ func (p *peers) do(ctx context.Context, id int32, req kmsg.Request, version int1
 		p.drop(id, conn)
 		return nil, err
 	}
+	p.denied.check(p.broker.opts.Logger, id, resp)
 	return resp, nil
 }
 

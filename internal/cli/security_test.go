@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// A node configured with TLS, SASL or an authorizer fails to start instead of running unsecured.
+// A node configured with TLS, SASL or a Java authorizer fails to start instead of running unsecured.
 func TestUnsupportedSecurityIsRejected(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string][]string{
@@ -23,7 +23,7 @@ func TestUnsupportedSecurityIsRejected(t *testing.T) {
 		},
 		"authorizer": {
 			"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
-			"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+			"authorizer.class.name=org.apache.ranger.authorization.kafka.authorizer.RangerKafkaAuthorizer",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

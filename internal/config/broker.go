@@ -41,12 +41,10 @@ var coreDefs = []Def{
 // listenerDefs are the settings of sockets, TLS and SASL.
 var listenerDefs = []Def{
 	{Name: "advertised.listeners", Type: List, Doc: "Endpoints advertised to clients and other nodes. Defaults to listeners."},
-	{Name: "authorizer.class.name", Type: String, Default: new(""), Support: unsupported("ACLs are not enforced, so every client would be allowed everything"), Doc: "Authorizer class; empty for none."},
 	{Name: "connection.failed.authentication.delay.ms", Type: Int, Default: new("100"), Check: atLeast(0), Support: needsSecurity, Doc: "Delay before closing a connection after failed authentication."},
 	{Name: "connections.max.idle.ms", Type: Long, Default: new("600000"), Check: positiveOrUnset, Doc: "Idle time after which a connection is closed."},
 	{Name: "connections.max.reauth.ms", Type: Long, Default: new("0"), Support: needsSecurity, Doc: "Maximum SASL session lifetime before re-authentication; 0 for no limit."},
 	{Name: "control.plane.listener.name", Type: String, Internal: true, Support: unsupported("it applies only to ZooKeeper clusters"), Doc: "Listener for controller requests in ZooKeeper mode."},
-	{Name: "early.start.listeners", Type: List, Support: needsSecurity, Doc: "Listeners that accept connections before the authorizer is ready."},
 	{Name: "inter.broker.listener.name", Type: String, Doc: "Listener for inter-broker traffic."},
 	{Name: "listener.security.protocol.map", Type: String, Default: new("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"), Doc: "Security protocol of each listener name."},
 	{Name: "listeners", Type: List, Default: new("PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093"), Doc: "Addresses to listen on, as NAME://host:port. Stele's default binds only the loopback interface."},

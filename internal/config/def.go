@@ -72,6 +72,8 @@ type Def struct {
 	Doc     string
 	// Internal settings are parsed but hidden from listings.
 	Internal bool
+	// OnlyIfSet settings belong to a plug-in in Kafka, so DescribeConfigs lists them only if they are set.
+	OnlyIfSet bool
 	// Support is zero for a setting that takes effect.
 	Support Support
 	// Alternates are other names of the same setting, tried in order when this one is not set.
@@ -327,7 +329,7 @@ func (t *table) validate(values map[string]string) error {
 }
 
 var brokerTable = newTable("broker", coreDefs, listenerDefs, logDefs, replicationDefs, groupCoordinatorDefs,
-	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs)
+	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs, authorizerDefs)
 var topicTable = newTable("topic", topicDefs)
 var groupTable = newTable("group", groupDefs)
 

@@ -200,7 +200,7 @@ func (l Layers) DescribeBroker() []Entry {
 	var out []Entry
 	for _, d := range brokerTable.sorted {
 		// Internal settings, including throttles, are listed only if set.
-		if _, set := l.lookup(d.Name); d.Internal && !set {
+		if _, set := l.lookup(d.Name); (d.Internal || d.OnlyIfSet) && !set {
 			continue
 		}
 		e := Entry{

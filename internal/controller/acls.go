@@ -15,15 +15,11 @@ import (
 
 // ACL protocol codes. In every enum, 0 is UNKNOWN and 1 is ANY.
 const (
-	aclAny            int8 = 1
-	aclMaxResource    int8 = 7
-	aclResourceOfAll  int8 = 4
-	aclPatternMatch   int8 = 2
-	aclPatternLiteral int8 = 3
-	aclPatternPrefix  int8 = 4
-	aclMaxOperation   int8 = 15
-	aclDeny           int8 = 2
-	aclAllow          int8 = 3
+	aclAny           int8 = 1
+	aclMaxResource   int8 = 7
+	aclResourceOfAll int8 = 4
+	aclPatternMatch  int8 = 2
+	aclMaxOperation  int8 = 15
 
 	// ClusterResourceName is the only name of a resource of type cluster.
 	ClusterResourceName = "kafka-cluster"
@@ -60,20 +56,10 @@ func (f ACLFilter) matches(r *metadata.AccessControlEntryRecord) bool {
 	if f.ResourceName == nil {
 		return true
 	}
-	if r.PatternType == aclPatternPrefix {
+	if r.PatternType == metadata.ACLPrefixed {
 		return strings.HasPrefix(*f.ResourceName, r.ResourceName)
 	}
 	return r.ResourceName == *f.ResourceName || r.ResourceName == "*"
-}
-
-// aclKey identifies duplicate ACLs.
-type aclKey struct {
-	resourceType, patternType, operation, permission int8
-	name, principal, host                            string
-}
-
-func keyOfACL(r *metadata.AccessControlEntryRecord) aclKey {
-	return aclKey{r.ResourceType, r.PatternType, r.Operation, r.PermissionType, r.ResourceName, r.Principal, r.Host}
 }
 
 // CreateACLsReply holds the CreateAcls results in request order; nil means success.
@@ -82,20 +68,17 @@ type CreateACLsReply struct{ Errs []*Error }
 // CreateACLs stores ACLs for the authorizer to enforce. A duplicate succeeds without writing a record.
 func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 	o := c.begin(at)
-	known := map[aclKey]bool{}
-	for _, rec := range o.img.ACLs().All() {
-		known[keyOfACL(rec)] = true
-	}
+	known := o.img.ACLIndex()
 	var reply CreateACLsReply
 	var recs []metadata.Record
 	for i := range req.Creations {
 		rec, err := o.newACL(&req.Creations[i])
 		reply.Errs = append(reply.Errs, err)
-		if err != nil || known[keyOfACL(rec)] {
+		if err != nil || known.Contains(rec) {
 			continue
 		}
-		known[keyOfACL(rec)] = true
 		rec.ID = c.newACLID()
+		known = known.With(rec)
 		if recs = append(recs, rec); len(recs) > MaxRecordsPerRequest {
 			return failed(errTooManyRecords)
 		}
@@ -125,7 +108,7 @@ func (o *op) newACL(a *kmsg.CreateACLsRequestCreation) (*metadata.AccessControlE
 		return nil, errorf(ErrInvalidRequest, "Invalid empty resource name")
 	case rec.ResourceType <= aclAny || rec.ResourceType > aclMaxResource:
 		return nil, errorf(ErrInvalidRequest, "Invalid resourceType %s", anyOrUnknown(rec.ResourceType))
-	case rec.PatternType != aclPatternLiteral && rec.PatternType != aclPatternPrefix:
+	case rec.PatternType != metadata.ACLLiteral && rec.PatternType != metadata.ACLPrefixed:
 		return nil, errorf(ErrInvalidRequest, "Invalid patternType %s", anyOrUnknown(rec.PatternType))
 	case !strings.Contains(rec.Principal, ":"):
 		return nil,
@@ -135,7 +118,7 @@ func (o *op) newACL(a *kmsg.CreateACLsRequestCreation) (*metadata.AccessControlE
 		return nil, errorf(ErrInvalidRequest, "Host pattern cannot be null or empty")
 	case rec.Operation <= aclAny || rec.Operation > aclMaxOperation:
 		return nil, errorf(ErrInvalidRequest, "Invalid operation %s", anyOrUnknown(rec.Operation))
-	case rec.PermissionType != aclDeny && rec.PermissionType != aclAllow:
+	case rec.PermissionType != metadata.ACLDeny && rec.PermissionType != metadata.ACLAllow:
 		return nil, errorf(ErrInvalidRequest, "Invalid permissionType %s", anyOrUnknown(rec.PermissionType))
 	}
 	return rec, o.checkACLHost(rec.Host)
@@ -180,9 +163,19 @@ func (o *op) checkACLHost(host string) *Error {
 // must not modify them.
 func DescribeACLs(image *metadata.Image, filter ACLFilter) []*metadata.AccessControlEntryRecord {
 	var out []*metadata.AccessControlEntryRecord
-	for _, rec := range image.ACLs().All() {
+	collect := func(rec *metadata.AccessControlEntryRecord) {
 		if filter.matches(rec) {
 			out = append(out, rec)
+		}
+	}
+	// Tools delete ACLs with one exact filter each. A full scan per filter would stall the controller.
+	if filter.Principal != nil && filter.ResourceType != aclAny {
+		for rec := range image.ACLIndex().OfPrincipal(*filter.Principal, filter.ResourceType) {
+			collect(rec)
+		}
+	} else {
+		for _, rec := range image.ACLs().All() {
+			collect(rec)
 		}
 	}
 	slices.SortFunc(out, func(a, b *metadata.AccessControlEntryRecord) int {

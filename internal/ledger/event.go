@@ -37,18 +37,25 @@ const (
 	CommitMovedBack Kind = "commit-moved-back" // a committed offset decreased
 	OffsetRemoved   Kind = "offset-removed"    // a committed offset expired or was deleted
 	ConfigChange    Kind = "config"            // a setting was changed
-	Admin           Kind = "admin"             // an administrative request changed a topic or partition
+	Admin           Kind = "admin"             // an administrative request changed a topic, group or node
 	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
 	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
+	Access          Kind = "access"            // an ACL, credential or quota was changed
+	Token           Kind = "token"             // a delegation token was created, renewed or expired
+	Denied          Kind = "denied"            // a client was denied access
 )
 
 // Kinds lists all kinds.
 func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
-		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk,
+		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
 	}
 }
+
+// Unprivileged reports whether a client without any ACL can cause events of this kind. They are limited per client and
+// are not written to [Topic], where they would push older events out of its retention.
+func (k Kind) Unprivileged() bool { return k == Denied || k == Token }
 
 // Event is a recorded event. [Topic] stores its JSON form, so fields may be added but never changed.
 type Event struct {

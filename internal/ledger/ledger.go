@@ -13,6 +13,7 @@ const (
 	ringSize  = 1024 // events retained in memory
 	window    = time.Minute
 	perWindow = 500 // events stored individually per window; the rest are summarized
+	perClient = 20  // of those, unprivileged events of one principal at one address, so that it cannot hide others
 )
 
 // Ledger holds the newest events of one node. It is safe for concurrent use.
@@ -36,6 +37,7 @@ type ring struct {
 	opened   time.Time // when the window began
 	kept     int
 	repeats  map[subject]*Event // latest repeat in this window; nil if seen only once
+	clients  map[string]int     // unprivileged events stored in this window, by principal and address
 	overflow Event              // summary of the events above perWindow
 }
 
@@ -49,14 +51,14 @@ type subject struct {
 func New(node int32, incarnation string) *Ledger {
 	l := &Ledger{node: node, incarnation: incarnation, rings: map[Kind]*ring{}}
 	for _, kind := range Kinds() {
-		l.rings[kind] = &ring{repeats: map[subject]*Event{}}
+		l.rings[kind] = &ring{repeats: map[subject]*Event{}, clients: map[string]int{}}
 	}
 	return l
 }
 
 // record counts and stores an event, and reports whether it was coalesced with others.
 func (l *Ledger) record(e Event) (coalesced bool) {
-	if e.Topic == Topic && e.Kind != Admin && e.Kind != ConfigChange {
+	if e.Topic == Topic && e.Kind != Admin && e.Kind != ConfigChange && e.Kind != Denied {
 		return false
 	}
 	l.mu.Lock()
@@ -68,6 +70,15 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 		r.opened = e.Time
 	}
 	about := subject{e.Topic, e.Actor, e.Cause, e.Partition}
+	client := ""
+	if e.Kind.Unprivileged() {
+		client = e.Details["principal"] + " at " + e.Details["host"]
+		if about.actor = client; r.clients[client] == perClient {
+			if about = (subject{actor: client}); r.repeats[about] == nil {
+				r.repeats[about] = nil // the remaining events are coalesced as repeats of one subject
+			}
+		}
+	}
 	if last, again := r.repeats[about]; again {
 		if e.Coalesced = 1; last != nil {
 			e.Coalesced += last.Coalesced
@@ -76,7 +87,7 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 		return true
 	}
 	if r.kept == perWindow {
-		l.lost++
+		l.countLost(e.Kind)
 		sum := r.overflow.Cost
 		r.overflow = Event{
 			Time: e.Time, Kind: e.Kind, Warning: e.Warning || r.overflow.Warning, Partition: -1,
@@ -86,8 +97,11 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 		}
 		return true
 	}
-	if e.Kind == OutOfRange { // the only kind that can repeat without a state change
+	if e.Kind == OutOfRange || e.Kind == Denied { // the only kinds that can repeat without a state change
 		r.repeats[about] = nil
+	}
+	if e.Kind.Unprivileged() {
+		r.clients[client]++
 	}
 	r.kept++
 	l.keep(r, e)
@@ -108,6 +122,7 @@ func (l *Ledger) closeWindow(r *ring, now time.Time) {
 		l.keep(r, r.overflow)
 	}
 	clear(r.repeats)
+	clear(r.clients)
 	r.kept, r.overflow = 0, Event{}
 }
 
@@ -122,9 +137,17 @@ func (l *Ledger) keep(r *ring, e Event) {
 		return
 	}
 	if r.events[r.oldest].Sequence > l.retained {
-		l.lost++
+		l.countLost(e.Kind)
 	}
 	r.events[r.oldest], r.oldest = &e, (r.oldest+1)%ringSize
+}
+
+// countLost counts a lost event. Unprivileged events do not count, or any client could make the history look
+// incomplete.
+func (l *Ledger) countLost(kind Kind) {
+	if !kind.Unprivileged() {
+		l.lost++
+	}
 }
 
 // Page is a range of one node's events, oldest first. The events must not be modified.

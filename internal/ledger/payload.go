@@ -178,6 +178,9 @@ func (ConfigInfo) describe(Reason) (Kind, Cost, string) { return ConfigChange, C
 type AdminInfo struct {
 	Below    *int64  `detail:"below,omit"`    // RecordsDeleted
 	Replicas []int32 `detail:"replicas,omit"` // ReassignmentRequested
+	Feature  string  `detail:"feature,omit"`  // FeatureUpdated
+	Level    *int16  `detail:"featureLevel,omit"`
+	Node     *int32  `detail:"nodeId,omit"` // VoterAdded, VoterRemoved and NodeUnregistered
 }
 
 func (AdminInfo) describe(Reason) (Kind, Cost, string) { return Admin, Cost{}, "" }
@@ -217,6 +220,44 @@ type DiskSpace struct {
 }
 
 func (DiskInfo) describe(Reason) (Kind, Cost, string) { return Disk, Cost{}, "" }
+
+// AccessInfo describes the change of one ACL, SCRAM credential or client quota.
+type AccessInfo struct {
+	ACL       string `detail:"acl,omit"`
+	User      string `detail:"user,omit"`
+	Mechanism string `detail:"mechanism,omit"`
+	Entity    string `detail:"entity,omit"`
+	Quota     string `detail:"quota,omit"`
+	Value     string `detail:"value,omit"` // empty if the quota was removed
+}
+
+func (AccessInfo) describe(Reason) (Kind, Cost, string) { return Access, Cost{}, "" }
+
+// TokenInfo describes a client's change of a delegation token. Other requests than creation name a token only by its
+// HMAC, which is a secret.
+type TokenInfo struct {
+	Principal string `detail:"principal"`
+	Host      string `detail:"host"`
+	Token     string `detail:"tokenId,omit"`
+	Owner     string `detail:"owner,omit"`
+	Expiry    int64  `detail:"expiryTimestamp"` // milliseconds since the epoch
+}
+
+func (TokenInfo) describe(Reason) (Kind, Cost, string) { return Token, Cost{}, "" }
+
+// DenialInfo describes an operation that the authorizer denied.
+type DenialInfo struct {
+	Principal    string `detail:"principal"`
+	Host         string `detail:"host"`
+	Operation    string `detail:"operation"`
+	ResourceType string `detail:"resourceType"`
+	Resource     string `detail:"resource"`
+	API          string `detail:"api"`
+	Listener     string `detail:"listener"`
+	ACL          string `detail:"acl,omit"` // DenyACL
+}
+
+func (DenialInfo) describe(Reason) (Kind, Cost, string) { return Denied, Cost{}, "access denied" }
 
 // details returns the tagged fields of a payload. The fields of nested structs are flattened.
 func details(payload reflect.Value) (attrs []slog.Attr) {

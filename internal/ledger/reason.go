@@ -66,6 +66,12 @@ const (
 	UncleanElectionRequested Reason = "unclean-election-requested"
 	ReassignmentRequested    Reason = "reassignment-requested"
 	ReassignmentCancelled    Reason = "reassignment-cancelled"
+	ReplicaMoveRequested     Reason = "replica-move-requested"
+	GroupRemoved             Reason = "group-removed"
+	FeatureUpdated           Reason = "feature-updated"
+	VoterAdded               Reason = "voter-added"
+	VoterRemoved             Reason = "voter-removed"
+	NodeUnregistered         Reason = "node-unregistered"
 	SettingChanged           Reason = "setting-changed"
 )
 
@@ -90,6 +96,25 @@ const (
 	AppendRolledBack Reason = "append-rolled-back"
 	LogLost          Reason = "log-lost"
 	LogUncleanable   Reason = "log-uncleanable"
+)
+
+// Reasons of Access and Token.
+const (
+	ACLCreated        Reason = "acl-created"
+	ACLDeleted        Reason = "acl-deleted"
+	CredentialSet     Reason = "credential-set"
+	CredentialDeleted Reason = "credential-deleted"
+	QuotaChanged      Reason = "quota-changed"
+	TokenCreated      Reason = "token-created"
+	TokenRenewed      Reason = "token-renewed"
+	TokenExpired      Reason = "token-expired"
+)
+
+// Reasons of Denied.
+const (
+	NoAllowACL    Reason = "no-allow-acl"
+	DenyACL       Reason = "deny-acl"
+	ACLsNotLoaded Reason = "acls-not-loaded"
 )
 
 // descriptions has the text of each reason that needs one. It is the message of an event whose type has no message of
@@ -134,7 +159,22 @@ var descriptions = map[Reason]string{
 	UncleanElectionRequested: "unclean election requested",
 	ReassignmentRequested:    "reassignment requested",
 	ReassignmentCancelled:    "reassignment cancelled",
+	ReplicaMoveRequested:     "move to another log directory requested",
+	GroupRemoved:             "group deleted",
+	FeatureUpdated:           "feature level changed",
+	VoterAdded:               "voter added",
+	VoterRemoved:             "voter removed",
+	NodeUnregistered:         "node unregistered",
 	SettingChanged:           "setting changed",
+
+	ACLCreated:        "ACL created",
+	ACLDeleted:        "ACL deleted",
+	CredentialSet:     "credential set",
+	CredentialDeleted: "credential deleted",
+	QuotaChanged:      "quota changed",
+	TokenCreated:      "delegation token created",
+	TokenRenewed:      "delegation token renewed",
+	TokenExpired:      "delegation token expiry changed",
 
 	BrokerFenced:        "broker fenced",
 	BrokerUnfenced:      "broker unfenced",
@@ -152,6 +192,10 @@ var descriptions = map[Reason]string{
 	AppendRolledBack: "failed append rolled back",
 	LogLost:          "log lost",
 	LogUncleanable:   "log not cleanable",
+
+	NoAllowACL:    "no ACL allows it",
+	DenyACL:       "an ACL denies it",
+	ACLsNotLoaded: "this node has not loaded the ACLs yet, and allows only super.users",
 }
 
 // levels has the log level of each reason above info.

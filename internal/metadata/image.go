@@ -23,6 +23,7 @@ type Image struct {
 	// nextProducerID is -1 until the first block is allocated.
 	nextProducerID int64
 	acls           Map[kafka.UUID, *AccessControlEntryRecord]
+	aclIndex       ACLIndex
 	scram          Map[ScramKey, *UserScramCredentialRecord]
 	tokens         Map[string, *DelegationTokenRecord]
 	// before is the image at BeginTransaction while a metadata transaction is open, nil otherwise.

@@ -32,13 +32,17 @@ func (d *Delta) replaySecurity(rec Record) string {
 	switch r := rec.(type) {
 	case *AccessControlEntryRecord:
 		d.ACLs = true
-		i.acls = i.acls.Set(r.ID, r)
+		if old, ok := i.acls.Get(r.ID); ok {
+			i.aclIndex = i.aclIndex.without(old)
+		}
+		i.acls, i.aclIndex = i.acls.Set(r.ID, r), i.aclIndex.With(r)
 	case *RemoveAccessControlEntryRecord:
-		if _, ok := i.acls.Get(r.ID); !ok {
+		old, ok := i.acls.Get(r.ID)
+		if !ok {
 			return fmt.Sprintf("no ACL has id %s", r.ID)
 		}
 		d.ACLs = true
-		i.acls = i.acls.Delete(r.ID)
+		i.acls, i.aclIndex = i.acls.Delete(r.ID), i.aclIndex.without(old)
 	case *UserScramCredentialRecord:
 		d.Scram = true
 		i.scram = i.scram.Set(ScramKey{r.Name, r.Mechanism}, r)

@@ -59,6 +59,8 @@ type Request struct {
 	resp Response
 	ran  bool // Handle has been called already
 
+	denials []Denial // audited so far; see Authorize
+
 	ctx    context.Context // set only for a preemptible long poll
 	cancel context.CancelFunc
 
@@ -75,20 +77,6 @@ func (r *Request) Context() context.Context {
 		return r.ctx
 	}
 	return r.conn.handling
-}
-
-// Authorize reports whether the request's principal may perform op on resource.
-func (r *Request) Authorize(op security.Operation, resource security.Resource) bool {
-	return r.conn.srv.opts.Authorizer.Authorize(security.RequestContext{
-		Principal: r.Principal, ClientAddr: r.ClientAddr, Listener: r.Listener,
-		APIKey: r.Key, APIVersion: r.Version, ClientID: r.ClientID,
-	}, op, resource)
-}
-
-// HasAuthorizer reports whether the node enforces ACLs.
-func (r *Request) HasAuthorizer() bool {
-	_, none := r.conn.srv.opts.Authorizer.(security.AllowAll)
-	return !none
 }
 
 // Protected returns Listener.Protected of the listener that received the request.

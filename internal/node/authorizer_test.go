@@ -23,6 +23,7 @@ import (
 
 // denyOne is an authorizer that denies only the configured operation and resource pairs.
 type denyOne struct {
+	security.AllowAll
 	mu     sync.Mutex
 	denied []denial
 }
@@ -35,7 +36,12 @@ type denial struct {
 func (d *denyOne) Authorize(_ security.RequestContext, op security.Operation, resource security.Resource) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return !slices.Contains(d.denied, denial{op, resource})
+	asked := denial{op, resource}
+	return asked != denial{security.Delete, onCluster} && !slices.Contains(d.denied, asked)
+}
+
+func (d *denyOne) AuthorizeAny(ctx security.RequestContext, op security.Operation, _ security.ResourceType) bool {
+	return d.Authorize(ctx, op, onTopic)
 }
 
 func (d *denyOne) set(denied ...denial) {
@@ -632,7 +638,7 @@ func brokerAuthorization() []authorizationCase {
 			req.Topics = append(req.Topics, topic)
 			return req
 		}, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode },
-			[]denial{{security.Delete, security.Resource{Type: security.Topic, Name: "absent"}}},
+			[]denial{{security.Describe, security.Resource{Type: security.Topic, Name: "absent"}}},
 			kerr.TopicAuthorizationFailed},
 		{"CreatePartitions", func() kmsg.Request {
 			req := kmsg.NewPtrCreatePartitionsRequest()

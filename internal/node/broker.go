@@ -251,6 +251,7 @@ func (n *Node) setBrokerReadiness(trouble string) {
 
 // publish applies a metadata image to the replicas and then to the coordinators. The first image also loads the logs.
 func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
+	n.acls.broker.Store(image) // first, so that a revoked permission does not wait for disk IO
 	if delta == nil && n.broker.Image().Offset() < 0 {
 		n.readiness.Explain(readyStarted, func() string { return n.dirs.LoadProgress().String() })
 		err := n.replicas.Load(context.Background(), image)

@@ -260,6 +260,7 @@ func (n *Node) startQuorum(ctx context.Context) error {
 		}
 	}
 	n.host = host
+	n.acls.starting.Store(host)
 	if len(voters) == 0 {
 		n.logger.Info("controller started without a vote", "advice", n.voteAdvice())
 	}
@@ -323,6 +324,7 @@ func (n *Node) followMembership(ctx context.Context) {
 				err = n.requestVote(ctx)
 			}
 		case n.controllerRegistered(status):
+			n.acls.controller.Store(n.host)
 			n.readiness.Met(readyVoter)
 			markJoined()
 			retry, accepted = nil, false

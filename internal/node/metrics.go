@@ -149,6 +149,9 @@ var (
 		"Recorded events, by kind; `stele events` lists them.", "")
 	metricEventsLost = nodeMetrics.Counter("stele_events_lost_total",
 		"Events coalesced by rate limiting, or evicted before they were written to __stele_events.", "")
+	metricDenials = nodeMetrics.Counter("stele_authorization_denials_total",
+		"Operations denied by the authorizer, at most 16 per request. Checks that only filter a listing do not count.",
+		"")
 	metricEpochsRejected = nodeMetrics.Counter("stele_epochs_refused_total",
 		"Requests rejected for an older (fenced) or newer (unknown) leader epoch.", "")
 	metricProduceTimeout = nodeMetrics.Counter("stele_produce_timeouts_total",
@@ -307,6 +310,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		s.Value(metricEvents, float64(count), "kind", string(kind))
 	}
 	s.Value(metricEventsLost, float64(lost))
+	s.Value(metricDenials, float64(n.denials.Load()))
 	counts := n.events.Counts()
 	for role, count := range counts.RoleChanges {
 		s.Value(metricRoles, float64(count), "role", role.String())

@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/vfs"
@@ -62,6 +63,10 @@ type Node struct {
 	// started.
 	image atomic.Pointer[func() *metadata.Image]
 
+	authorizer security.Authorizer // never nil once the listeners are open
+	acls       aclSources
+	denials    atomic.Int64
+
 	http      *telemetry.Endpoint
 	readiness *telemetry.Readiness
 	running   atomic.Bool // set once all components are assigned
@@ -95,6 +100,9 @@ func (n *Node) start(ctx context.Context) (err error) {
 		return err
 	}
 	n.dialers = newDialers(n.opts.Dial)
+	if err := n.configureAuthorizer(); err != nil {
+		return err
+	}
 	if err := n.planDirectories(); err != nil {
 		return err
 	}
@@ -146,7 +154,7 @@ func (n *Node) Kill() {
 func (n *Node) listen() error {
 	opts := network.Options{
 		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features,
-		Authorizer: n.opts.Authorizer,
+		Authorizer: n.authorizer,
 		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.memory().requests,
 		MaxIdle:       n.config.Duration("connections.max.idle.ms"),
 		WriteTimeout:  writeTimeout(n.config.Duration("connections.max.idle.ms")),

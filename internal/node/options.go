@@ -17,7 +17,7 @@ import (
 type Options struct {
 	// LogLevel is the logger's level, which IncrementalAlterConfigs can change. If nil, the level is fixed.
 	LogLevel *slog.LevelVar
-	// Authorizer is consulted by every API. If nil, everything is allowed.
+	// Authorizer replaces the one that authorizer.class.name selects, unless it is nil.
 	Authorizer security.Authorizer
 	// MemoryLimit is the memory, in bytes, from which the default budgets are derived. 0 means no limit.
 	MemoryLimit int64

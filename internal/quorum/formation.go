@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -319,7 +320,12 @@ func (m *PeerTransport) poll(ctx context.Context, f *Formation) {
 				}
 				if logged[id] != err.Error() && ctx.Err() == nil {
 					logged[id] = err.Error()
-					m.o.Logger.Debug("voter unreachable", "voter", id, "address", m.o.Addresses[id], "cause", err)
+					level := slog.LevelDebug // the voter may not have started yet
+					if errors.Is(err, errPeerDenied) {
+						level = slog.LevelWarn
+					}
+					m.o.Logger.Log(ctx, level, "voter unreachable", "voter", id, "address", m.o.Addresses[id],
+						"cause", err)
 				}
 			}
 		}
@@ -341,11 +347,10 @@ func (m *PeerTransport) pollOne(ctx context.Context, f *Formation, id int32, con
 	}
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
-	response, err := conns[id].Request(limited, m.request(nil))
+	resp, err := m.exchange(limited, conns[id], nil)
 	if err != nil {
 		return err
 	}
-	resp := response.(*wire.QuorumPeerResponse)
 	from := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID || from.NodeID != id {
 		m.o.Logger.Warn("voter identity mismatch", "voter", id, "address", m.o.Addresses[id], "there", from.String(),

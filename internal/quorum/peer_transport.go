@@ -52,6 +52,9 @@ const (
 
 var errIdentityMismatch = errors.New("voter identity mismatch")
 
+var errPeerDenied = errors.New("it denies this controller CLUSTER_ACTION and logs the principal as \"access denied\": " +
+	"add the principals of all controllers to super.users on all controllers")
+
 // PeerTransport is the Transport over controller listeners. It also transfers snapshots and runs quorum formation.
 //
 // Each voter gets one connection with one request in flight, which preserves message order, and a second connection for
@@ -258,11 +261,22 @@ func (m *PeerTransport) identify(ctx context.Context, addr string) (*wire.Quorum
 		return nil, err
 	}
 	defer conn.Close()
-	resp, err := conn.Request(limited, m.request(nil))
+	return m.exchange(limited, conn, nil)
+}
+
+// exchange sends one request. A denial is an error, because its response does not identify the peer.
+func (m *PeerTransport) exchange(
+	ctx context.Context, conn *wire.Conn, messages [][]byte,
+) (*wire.QuorumPeerResponse, error) {
+	resp, err := conn.Request(ctx, m.request(messages))
 	if err != nil {
 		return nil, err
 	}
-	return resp.(*wire.QuorumPeerResponse), nil
+	peer := resp.(*wire.QuorumPeerResponse)
+	if peer.Denied() {
+		return nil, errPeerDenied
+	}
+	return peer, nil
 }
 
 // statement returns this node's current Statement. The caller holds mu.
@@ -536,11 +550,10 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 		}
 		l.conn = conn
 	}
-	resp, err := l.conn.Request(ctx, m.request(batch))
+	peer, err := m.exchange(ctx, l.conn, batch)
 	if err != nil {
 		return err
 	}
-	peer := resp.(*wire.QuorumPeerResponse)
 	if peer.DirectoryID != voter.VoterDirectoryID {
 		m.mu.Lock()
 		host := m.host
@@ -605,7 +618,7 @@ func (l *sendQueue) failed(err error) {
 // still be starting, so it causes a warning only after peerStartupGrace.
 func (l *sendQueue) logFailure(err error, now time.Time) {
 	level, msg := slog.LevelWarn, "voter unreachable"
-	if now.Before(l.graceEnd) && !errors.Is(err, errIdentityMismatch) {
+	if now.Before(l.graceEnd) && !errors.Is(err, errIdentityMismatch) && !errors.Is(err, errPeerDenied) {
 		level, msg = slog.LevelInfo, "waiting for voter to start"
 	}
 	if line := msg + ": " + err.Error(); line != l.lastError {

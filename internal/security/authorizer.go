@@ -7,6 +7,7 @@ type Operation int8
 
 // Kafka's operations.
 const (
+	All             Operation = 2 // only in ACLs
 	Read            Operation = 3
 	Write           Operation = 4
 	Create          Operation = 5
@@ -26,7 +27,7 @@ var operationNames = map[Operation]string{
 	Read: "READ", Write: "WRITE", Create: "CREATE", Delete: "DELETE", Alter: "ALTER", Describe: "DESCRIBE",
 	ClusterAction: "CLUSTER_ACTION", DescribeConfigs: "DESCRIBE_CONFIGS", AlterConfigs: "ALTER_CONFIGS",
 	IdempotentWrite: "IDEMPOTENT_WRITE", CreateTokens: "CREATE_TOKENS", DescribeTokens: "DESCRIBE_TOKENS",
-	TwoPhaseCommit: "TWO_PHASE_COMMIT",
+	TwoPhaseCommit: "TWO_PHASE_COMMIT", All: "ALL",
 }
 
 func (o Operation) String() string {
@@ -78,11 +79,17 @@ type RequestContext struct {
 	APIKey     int16
 	APIVersion int16
 	ClientID   string
+	// Silent marks a check whose denial is not audited, such as one that only filters a listing.
+	Silent bool
 }
 
 // Authorizer decides whether an operation is allowed. Every API handler calls it, concurrently, so it must not block.
 type Authorizer interface {
 	Authorize(ctx RequestContext, op Operation, resource Resource) bool
+	// AuthorizeAny reports whether op is allowed on at least one resource of a type. It is always silent.
+	AuthorizeAny(ctx RequestContext, op Operation, kind ResourceType) bool
+	// Ready reports whether the principal's requests can be decided yet. Until then, all of them are denied.
+	Ready(principal Principal) bool
 }
 
 // AllowAll is the Authorizer used when none is configured.
@@ -90,3 +97,9 @@ type AllowAll struct{}
 
 // Authorize implements Authorizer.
 func (AllowAll) Authorize(RequestContext, Operation, Resource) bool { return true }
+
+// AuthorizeAny implements Authorizer.
+func (AllowAll) AuthorizeAny(RequestContext, Operation, ResourceType) bool { return true }
+
+// Ready implements Authorizer.
+func (AllowAll) Ready(Principal) bool { return true }

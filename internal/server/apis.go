@@ -194,6 +194,10 @@ func (row api) handler(
 			case <-r.Context().Done():
 				return network.CloseConnection(r.Context().Err())
 			}
+			// Only a standby controller can lack the ACLs here. Unlike a denial, this error makes the sender retry.
+			if row.flags&(forwardable|clusterAction) != 0 && !r.AuthorizerReady() {
+				return network.Reply(failedResponse(r.Msg, kerr.NotController))
+			}
 			if row.flags&clusterAction != 0 && !authorizeCluster(r, security.ClusterAction) {
 				return network.Reply(failedResponse(r.Msg, kerr.ClusterAuthorizationFailed))
 			}

@@ -44,7 +44,7 @@ func (a *brokerAPI) describeCluster(
 	resp.ClusterID = a.ClusterID
 	if req.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = 0
-		if authorizeCluster(r, security.Describe) {
+		if permitsCluster(r, security.Describe) {
 			resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
 		}
 	}

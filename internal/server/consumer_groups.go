@@ -62,7 +62,7 @@ func (a *brokerAPI) heartbeatConsumer(
 			return nil, kerr.TopicAuthorizationFailed
 		}
 	}
-	mayDescribe := func(topic string) bool { return authorizeTopic(r, security.Describe, topic) }
+	mayDescribe := func(topic string) bool { return permitsTopic(r, security.Describe, topic) }
 	return a.Groups.ConsumerGroupHeartbeat(r.Context(), group.RequestContext{
 		ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), MayDescribe: mayDescribe,
 	}, req)

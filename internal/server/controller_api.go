@@ -190,9 +190,11 @@ func faultMessage(fault *controller.Error) *string {
 // fetchMetadata serves the metadata log to observers.
 func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 	req := r.Fetch
-	if !authorizeCluster(r, security.ClusterAction) {
+	if ready := r.AuthorizerReady(); !ready || !authorizeCluster(r, security.ClusterAction) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
-		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		if resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code; !ready {
+			resp.ErrorCode = kerr.NotController.Code
+		}
 		return network.Reply(resp)
 	}
 	if err := r.Hold(fetchCost(r), true); err != nil {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,10 +16,10 @@ import (
 // the response.
 func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	everything := authorizeCluster(r, security.Create)
 	allowed := *req
-	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
-		return !everything && !authorizeTopic(r, security.Create, t.Topic)
+	var denied []kmsg.CreateTopicsRequestTopic
+	allowed.Topics, denied = partition(req.Topics, func(t kmsg.CreateTopicsRequestTopic) bool {
+		return authorizeCreate(r, t.Topic)
 	})
 	reply, throttle, err := doCharged[controller.CreateTopicsReply](a, r, 6,
 		func(c *controller.Controller, at controller.At) controller.Result {
@@ -32,16 +33,26 @@ func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) 
 	for i := range reply.Topics {
 		resp.Topics = append(resp.Topics, createdTopic(r, &reply.Topics[i]))
 	}
-	for i := range req.Topics {
-		name := req.Topics[i].Topic
-		if !everything && !authorizeTopic(r, security.Create, name) {
-			t := kmsg.NewCreateTopicsResponseTopic()
-			t.Topic, t.ErrorCode, t.NumPartitions, t.ReplicationFactor =
-				name, kerr.TopicAuthorizationFailed.Code, -1, -1
-			resp.Topics = append(resp.Topics, t)
-		}
+	for i := range denied {
+		t := kmsg.NewCreateTopicsResponseTopic()
+		t.Topic, t.ErrorCode, t.NumPartitions, t.ReplicationFactor =
+			denied[i].Topic, kerr.TopicAuthorizationFailed.Code, -1, -1
+		t.Configs = []kmsg.CreateTopicsResponseTopicConfig{}
+		resp.Topics = append(resp.Topics, t)
 	}
 	return resp, nil
+}
+
+// partition splits a request's items by one check each, because the ACLs can change before the response is built.
+func partition[T any](items []T, authorize func(T) bool) (allowed, denied []T) {
+	for _, item := range items {
+		if authorize(item) {
+			allowed = append(allowed, item)
+		} else {
+			denied = append(denied, item)
+		}
+	}
+	return allowed, denied
 }
 
 func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.CreateTopicsResponseTopic {
@@ -53,7 +64,7 @@ func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.Cre
 		return t
 	}
 	t.TopicID = created.TopicID
-	if !authorizeTopic(r, security.DescribeConfigs, created.Name) {
+	if !permitsTopic(r, security.DescribeConfigs, created.Name) {
 		t.ConfigErrorCode, t.Configs = kerr.TopicAuthorizationFailed.Code, nil
 		return t
 	}
@@ -69,8 +80,8 @@ func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.Cre
 	return t
 }
 
-// deleteTopics deletes topics by name or, from v6, by id. Without DESCRIBE permission, the response reveals neither a
-// topic's name nor whether it exists.
+// deleteTopics deletes topics by name or, from v6, by id. It requires DELETE on the cluster or the topic. Without
+// DESCRIBE permission, the response reveals neither a topic's name nor whether it exists.
 func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteTopicsRequest)
 	image := a.host.Committed()
@@ -81,26 +92,34 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 	resp := req.ResponseKind().(*kmsg.DeleteTopicsResponse)
 	allowed := *req
 	allowed.TopicNames, allowed.Topics = nil, nil
+	everything := permitsCluster(r, security.Delete)
 	for _, t := range wanted {
-		name, byID := "", t.Topic == nil
-		if !byID {
-			name = *t.Topic
-		} else if topic, ok := image.TopicByID(t.TopicID); ok {
+		byID := t.Topic == nil
+		if everything || byID == (t.TopicID == [16]byte{}) { // the controller rejects neither or both of name and id
+			allowed.Topics = append(allowed.Topics, t)
+			continue
+		}
+		name := *cmp.Or(t.Topic, new(""))
+		topic, found := topicByIDOrName(image, byID, t.TopicID, name)
+		if found {
 			name = topic.Name
 		}
 		rejected := kmsg.NewDeleteTopicsResponseTopic()
 		rejected.Topic, rejected.TopicID, rejected.ErrorCode = t.Topic, t.TopicID, kerr.TopicAuthorizationFailed.Code
 		switch {
-		case name == "":
-			allowed.Topics = append(allowed.Topics, t)
-		case !authorizeTopic(r, security.Describe, name):
-			resp.Topics = append(resp.Topics, rejected)
+		case byID && !found: // not left to the controller, which may know the id by then
+			rejected.ErrorCode = kerr.UnknownTopicID.Code
+		case !permitsTopic(r, security.Describe, name):
+			_ = authorizeTopic(r, security.Delete, name) && authorizeTopic(r, security.Describe, name) // for the audit
+		case !found && !permitsTopic(r, security.Delete, name):
+			rejected.ErrorCode = kerr.UnknownTopicOrPartition.Code
 		case !authorizeTopic(r, security.Delete, name):
 			rejected.Topic = &name
-			resp.Topics = append(resp.Topics, rejected)
 		default:
 			allowed.Topics = append(allowed.Topics, t)
+			continue
 		}
+		resp.Topics = append(resp.Topics, rejected)
 	}
 	reply, throttle, err := doCharged[controller.DeleteTopicsReply](a, r, 5,
 		func(c *controller.Controller, at controller.At) controller.Result {
@@ -129,8 +148,9 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 func (a *ControllerAPI) createPartitions(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreatePartitionsRequest)
 	allowed := *req
-	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool {
-		return !authorizeTopic(r, security.Alter, t.Topic)
+	var denied []kmsg.CreatePartitionsRequestTopic
+	allowed.Topics, denied = partition(req.Topics, func(t kmsg.CreatePartitionsRequestTopic) bool {
+		return authorizeTopic(r, security.Alter, t.Topic)
 	})
 	reply, throttle, err := doCharged[controller.CreatePartitionsReply](a, r, 3,
 		func(c *controller.Controller, at controller.At) controller.Result {
@@ -146,12 +166,10 @@ func (a *ControllerAPI) createPartitions(r *network.Request) (kmsg.Response, err
 		t.Topic, t.ErrorCode, t.ErrorMessage = grown.Name, faultCode(grown.Err), faultMessage(grown.Err)
 		resp.Topics = append(resp.Topics, t)
 	}
-	for i := range req.Topics {
-		if name := req.Topics[i].Topic; !authorizeTopic(r, security.Alter, name) {
-			t := kmsg.NewCreatePartitionsResponseTopic()
-			t.Topic, t.ErrorCode = name, kerr.TopicAuthorizationFailed.Code
-			resp.Topics = append(resp.Topics, t)
-		}
+	for i := range denied {
+		t := kmsg.NewCreatePartitionsResponseTopic()
+		t.Topic, t.ErrorCode = denied[i].Topic, kerr.TopicAuthorizationFailed.Code
+		resp.Topics = append(resp.Topics, t)
 	}
 	return resp, nil
 }

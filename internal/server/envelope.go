@@ -1,6 +1,7 @@
 package server
 
 import (
+	"encoding/json"
 	"errors"
 	"net"
 
@@ -17,16 +18,16 @@ import (
 // and its encoded response is returned in the envelope.
 func (a *ControllerAPI) envelope(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.EnvelopeRequest)
-	data, err := a.openEnvelope(r, req)
+	resp := req.ResponseKind().(*kmsg.EnvelopeResponse)
+	data, err := a.openEnvelope(r, req, &resp.UnknownTags)
 	if err != nil {
 		return nil, err
 	}
-	resp := req.ResponseKind().(*kmsg.EnvelopeResponse)
 	resp.ResponseData = data
 	return resp, nil
 }
 
-func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest) ([]byte, error) {
+func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest, tags *kmsg.Tags) ([]byte, error) {
 	principal, ok := decodePrincipal(req.RequestPrincipal)
 	if !ok {
 		return nil, kerr.PrincipalDeserializationFailure
@@ -51,6 +52,11 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 			return nil, kerr.NotController // as an envelope error, so the broker retries at the new controller
 		}
 		response = failedResponse(inner.Msg, err)
+	}
+	// Clients read events only from brokers, so a controller-only node also lets the broker record its denials.
+	if len(inner.Denials()) > 0 && a.node.OwnBroker < 0 {
+		denials, _ := json.Marshal(inner.Denials()) // cannot fail
+		tags.Set(wire.TagDenials, denials)
 	}
 	response.SetVersion(inner.Version)
 	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())

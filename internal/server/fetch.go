@@ -43,7 +43,8 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
-	if session, err := sessions.begin(req); err != nil {
+	follower := req.ReplicaID >= 0 && authorizeCluster(r, security.ClusterAction)
+	if session, err := sessions.begin(req, fetcher{r.Principal, follower}); err != nil {
 		resp.ErrorCode = sessionErrorCode(err)
 	} else {
 		release = a.fetch(r, req, resp, session)
@@ -101,7 +102,7 @@ func (a *brokerAPI) admitFetch(
 	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
 ) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
-	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
+	clusterDenied := req.ReplicaID >= 0 && !session.follower
 	rejected := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {
@@ -119,7 +120,7 @@ func (a *brokerAPI) admitFetch(
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
 			rejected[i] = kerr.UnknownTopicID
-		case req.ReplicaID < 0 && !authorizeTopic(r, security.Read, name):
+		case req.ReplicaID < 0 && !authorizeConsume(r, name):
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
 			rejected[i] = kerr.UnsupportedCompressionType

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/security"
 )
 
 // Errors of fetch sessions (KIP-227, KIP-516).
@@ -49,10 +51,16 @@ type sentState struct {
 
 var neverSent = sentState{highWatermark: -2, logStartOffset: -2}
 
+// fetcher identifies the sender of a Fetch. Only the fetcher that created a session can use or close it.
+type fetcher struct {
+	principal security.Principal
+	follower  bool // it sent a replica id and has CLUSTER_ACTION
+}
+
 // fetchSession holds a fetcher's partitions in the order in which they will be served.
 type fetchSession struct {
-	id       int32
-	follower bool
+	id int32
+	fetcher
 	byID     bool // topics are named by id
 	created  time.Time
 	lastUsed time.Time
@@ -96,6 +104,7 @@ func newFetchSessions(slots, maxMemory int, now func() time.Time) *fetchSessions
 
 // fetchContext holds the partitions and the session of one Fetch request.
 type fetchContext struct {
+	fetcher
 	targets []fetchTarget
 	session *fetchSession // nil for a sessionless fetch
 	// incremental omits unchanged partitions from the response.
@@ -105,27 +114,27 @@ type fetchContext struct {
 
 // begin creates, resumes or closes the request's session and resolves the partitions to fetch. Its errors are top-level
 // errors of the response.
-func (c *fetchSessions) begin(req *kmsg.FetchRequest) (*fetchContext, error) {
+func (c *fetchSessions) begin(req *kmsg.FetchRequest, from fetcher) (*fetchContext, error) {
 	byID := req.Version >= 13
 	switch {
 	case req.Version < 7 || req.SessionEpoch == finalSessionEpoch:
 		if req.SessionID != 0 {
-			c.close(req.SessionID)
+			c.close(req.SessionID, from)
 		}
-		return &fetchContext{targets: targetsOf(req, byID)}, nil
+		return &fetchContext{fetcher: from, targets: targetsOf(req, byID)}, nil
 	case req.SessionEpoch == initialSessionEpoch:
 		if req.SessionID != 0 {
-			c.close(req.SessionID)
+			c.close(req.SessionID, from)
 		}
 		targets := targetsOf(req, byID)
-		session := c.create(targets, req.ReplicaID >= 0, byID)
-		ctx := &fetchContext{targets: targets, session: session}
+		session := c.create(targets, from, byID)
+		ctx := &fetchContext{fetcher: from, targets: targets, session: session}
 		if session != nil {
 			ctx.sessionID = session.id
 		}
 		return ctx, nil
 	}
-	return c.resume(req, byID)
+	return c.resume(req, from, byID)
 }
 
 func targetsOf(req *kmsg.FetchRequest, byID bool) []fetchTarget {
@@ -167,10 +176,10 @@ func (c *fetchSessions) size(id int32) int {
 	return 0
 }
 
-func (c *fetchSessions) close(id int32) {
+func (c *fetchSessions) close(id int32, from fetcher) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s := c.sessions[id]; s != nil {
+	if s := c.sessions[id]; s != nil && s.fetcher == from {
 		c.removeLocked(s)
 	}
 }
@@ -181,12 +190,12 @@ func (c *fetchSessions) removeLocked(s *fetchSession) {
 }
 
 // create adds a session, or returns nil if the cache is full.
-func (c *fetchSessions) create(targets []fetchTarget, follower, byID bool) *fetchSession {
+func (c *fetchSessions) create(targets []fetchTarget, from fetcher, byID bool) *fetchSession {
 	if len(targets) == 0 {
 		return nil
 	}
 	s := &fetchSession{
-		follower: follower, byID: byID, epoch: 1, size: len(targets),
+		fetcher: from, byID: byID, epoch: 1, size: len(targets),
 		order: list.New(), partitions: make(map[fetchKey]*list.Element, len(targets)),
 	}
 	for _, t := range targets {
@@ -264,14 +273,15 @@ func less(a, b *fetchSession) bool {
 }
 
 // resume applies an incremental fetch's added, changed and forgotten partitions to its session.
-func (c *fetchSessions) resume(req *kmsg.FetchRequest, byID bool) (*fetchContext, error) {
+func (c *fetchSessions) resume(req *kmsg.FetchRequest, from fetcher, byID bool) (*fetchContext, error) {
 	c.mu.Lock()
 	s := c.sessions[req.SessionID]
-	if s != nil {
+	found := s != nil && s.fetcher == from
+	if found {
 		s.lastUsed = c.now()
 	}
 	c.mu.Unlock()
-	if s == nil {
+	if !found {
 		return nil, errSessionNotFound
 	}
 	s.mu.Lock()
@@ -295,9 +305,9 @@ func (c *fetchSessions) resume(req *kmsg.FetchRequest, byID bool) (*fetchContext
 			s.forget(key)
 		}
 	}
-	ctx := &fetchContext{targets: s.targets(), session: s, incremental: true, sessionID: s.id}
+	ctx := &fetchContext{fetcher: from, targets: s.targets(), session: s, incremental: true, sessionID: s.id}
 	if len(ctx.targets) == 0 {
-		c.close(s.id)
+		c.close(s.id, from)
 		return &fetchContext{}, nil
 	}
 	if s.epoch++; s.epoch <= 0 {

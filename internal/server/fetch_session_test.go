@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/security"
 )
 
 // sessionRequest returns a fetch of n partitions of one topic, by topic id.
@@ -29,7 +31,7 @@ func sessionRequest(id, epoch, replica int32, n int) *kmsg.FetchRequest {
 // open creates a session and returns its id, or 0 if the cache is full.
 func open(t *testing.T, c *fetchSessions, replica int32, n int) int32 {
 	t.Helper()
-	ctx, err := c.begin(sessionRequest(0, initialSessionEpoch, replica, n))
+	ctx, err := beginFetch(c, sessionRequest(0, initialSessionEpoch, replica, n))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,8 +66,8 @@ func TestFetchSessionEviction(t *testing.T) {
 			alive(c, small), alive(c, large))
 	}
 	now = now.Add(90 * time.Second)
-	for _, id := range []int32{large, follower} {
-		if _, err := c.begin(sessionRequest(id, 1, -1, 0)); err != nil {
+	for id, replica := range map[int32]int32{large: -1, follower: 2} {
+		if _, err := beginFetch(c, sessionRequest(id, 1, replica, 0)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -78,7 +80,7 @@ func TestFetchSessionEviction(t *testing.T) {
 		t.Fatalf("a larger consumer got session %d; the smaller lives: %t", larger, alive(c, large))
 	}
 	now = now.Add(3 * time.Minute)
-	if _, err := c.begin(sessionRequest(larger, 1, -1, 0)); err != nil {
+	if _, err := beginFetch(c, sessionRequest(larger, 1, -1, 0)); err != nil {
 		t.Fatal(err)
 	}
 	if id := open(t, c, -1, 1); id == 0 || alive(c, follower) || !alive(c, larger) {
@@ -96,11 +98,11 @@ func TestFetchSessionSlotsAndEpochs(t *testing.T) {
 	id := open(t, c, -1, 1)
 	c.sessions[id].epoch = math.MaxInt32
 	for _, epoch := range []int32{math.MaxInt32, 1, 2} {
-		if _, err := c.begin(sessionRequest(id, epoch, -1, 0)); err != nil {
+		if _, err := beginFetch(c, sessionRequest(id, epoch, -1, 0)); err != nil {
 			t.Fatalf("epoch %d: %v", epoch, err)
 		}
 	}
-	if _, err := c.begin(sessionRequest(id, 2, -1, 0)); !errors.Is(err, errSessionEpochInvalid) {
+	if _, err := beginFetch(c, sessionRequest(id, 2, -1, 0)); !errors.Is(err, errSessionEpochInvalid) {
 		t.Errorf("an epoch used twice: %v", err)
 	}
 }
@@ -118,7 +120,7 @@ func TestFetchSessionReturnsOnlyChanges(t *testing.T) {
 		f(&next)
 		return next
 	}
-	first, err := c.begin(sessionRequest(id, 1, -1, 0))
+	first, err := beginFetch(c, sessionRequest(id, 1, -1, 0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +158,7 @@ func TestHighWatermarkIsResentAfterFollowerTruncation(t *testing.T) {
 		restated        int
 		diverging, want bool
 	}{{0, true, true}, {1, false, true}, {0, false, false}} {
-		ctx, err := c.begin(sessionRequest(id, int32(i+1), 2, step.restated))
+		ctx, err := beginFetch(c, sessionRequest(id, int32(i+1), 2, step.restated))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -182,10 +184,10 @@ func TestFetchSessionsAreBoundedInMemory(t *testing.T) {
 	if open(t, c, -1, 3) != 0 {
 		t.Fatal("a session beyond the bound")
 	}
-	if _, err := c.begin(sessionRequest(second, 1, -1, 6)); err != nil {
+	if _, err := beginFetch(c, sessionRequest(second, 1, -1, 6)); err != nil {
 		t.Fatalf("a session that grows within the bound: %v", err)
 	}
-	if _, err := c.begin(sessionRequest(second, 2, -1, 7)); !errors.Is(err, errSessionNotFound) || alive(c, second) {
+	if _, err := beginFetch(c, sessionRequest(second, 2, -1, 7)); !errors.Is(err, errSessionNotFound) || alive(c, second) {
 		t.Fatalf("a session that outgrows the bound: %v", err)
 	}
 	if c.memory != 4*partitionMemory {
@@ -195,8 +197,35 @@ func TestFetchSessionsAreBoundedInMemory(t *testing.T) {
 	if id := open(t, c, -1, 10); id == 0 || alive(c, first) {
 		t.Fatal("an idle session did not make room")
 	}
-	c.close(first)
+	c.close(first, fetcher{})
 	if c.memory != 10*partitionMemory {
 		t.Fatalf("%d bytes are held for one session of 10 partitions", c.memory)
+	}
+}
+
+// beginFetch begins a fetch of a client that is authorized for its replica id.
+func beginFetch(c *fetchSessions, req *kmsg.FetchRequest) (*fetchContext, error) {
+	return c.begin(req, fetcher{follower: req.ReplicaID >= 0})
+}
+
+func TestSessionBelongsToThePrincipalThatCreatedIt(t *testing.T) {
+	t.Parallel()
+	c := newFetchSessions(10, 1<<20, time.Now)
+	alice := fetcher{principal: security.Principal{Type: "User", Name: "alice"}}
+	created, err := c.begin(sessionRequest(0, initialSessionEpoch, -1, 1), alice)
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, other := created.sessionID, fetcher{principal: security.Anonymous}
+	if _, err := c.begin(sessionRequest(id, 1, -1, 0), other); !errors.Is(err, errSessionNotFound) {
+		t.Errorf("another principal resumed the session: %v", err)
+	}
+	for _, closing := range []int32{finalSessionEpoch, initialSessionEpoch} {
+		if _, err := c.begin(sessionRequest(id, closing, -1, 0), other); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := c.begin(sessionRequest(id, 1, -1, 0), alice); err != nil {
+		t.Errorf("another principal closed or advanced the session: %v", err)
 	}
 }

@@ -56,6 +56,7 @@ func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, erro
 	before := a.image()
 	response, err := a.Broker.Forward(ctx, broker.Forwarded{
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
+		OnDenials: func(field []byte) { auditForwardedDenials(r, field) },
 	})
 	if err == nil {
 		recordForwardedChanges(r, before, response)

@@ -33,10 +33,10 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 			kept.Topic, kept.TopicID = known.Name, known.ID
 		}
 		for k := range topic.Partitions {
-			err := a.admitOffset(r, req.Version >= offsetsByID, topic.Topic, known, found,
-				topic.Partitions[k].Partition)
-			if !groupAllowed {
-				err = kerr.GroupAuthorizationFailed
+			var err error = kerr.GroupAuthorizationFailed
+			if groupAllowed {
+				err = a.admitOffset(r, req.Version >= offsetsByID, topic.Topic, known, found,
+					topic.Partitions[k].Partition)
 			}
 			if rejected[i][k] = err; err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
@@ -209,7 +209,7 @@ func (a *brokerAPI) fetchGroup(
 	out := empty
 	for _, topic := range reply.Topics {
 		known, found := image.Topic(topic.Topic)
-		if all && (!authorizeTopic(r, security.Describe, topic.Topic) || req.Version >= offsetsByID && !found) {
+		if all && (!permitsTopic(r, security.Describe, topic.Topic) || req.Version >= offsetsByID && !found) {
 			continue
 		}
 		t := kmsg.NewOffsetFetchResponseGroupTopic()

@@ -248,9 +248,9 @@ func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) 
 		resp.ErrorCode = errorCode(err)
 		return resp
 	}
-	all := authorizeCluster(r, security.Describe)
+	all := permitsCluster(r, security.Describe)
 	for _, g := range listed {
-		if !all && !authorizeGroup(r, security.Describe, g.Group) {
+		if !all && !permitsGroup(r, security.Describe, g.Group) {
 			continue
 		}
 		out := kmsg.NewListGroupsResponseGroup()
@@ -280,6 +280,7 @@ func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsReque
 		}
 		resp.Groups = append(resp.Groups, out)
 	}
+	recordClusterChanges(r, resp)
 	return resp
 }
 

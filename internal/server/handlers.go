@@ -14,9 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -100,21 +98,6 @@ func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 // internalTopics lists the topics that clients may read but not write.
 var internalTopics = map[string]bool{
 	kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true,
-}
-
-// authorizeTopic reports whether the request's principal may perform op on a topic.
-func authorizeTopic(r *network.Request, op security.Operation, topic string) bool {
-	return r.Authorize(op, security.Resource{Type: security.Topic, Name: topic})
-}
-
-// authorizeGroup reports whether the request's principal may perform op on a group.
-func authorizeGroup(r *network.Request, op security.Operation, group string) bool {
-	return r.Authorize(op, security.Resource{Type: security.Group, Name: group})
-}
-
-// authorizeCluster reports whether the request's principal may perform op on the cluster.
-func authorizeCluster(r *network.Request, op security.Operation) bool {
-	return r.Authorize(op, security.TheCluster)
 }
 
 // leaderEndpoints collects the endpoints of the leaders named in a response, which saves the client a Metadata request

@@ -24,7 +24,8 @@ import (
 // ledgerPage is the maximum number of events in one response.
 const ledgerPage = 1000
 
-// readLedger serves the tagged field wire.TagLedger. It requires READ on the events topic, which holds the same data.
+// readLedger serves the tagged field wire.TagLedger. It requires READ on the events topic. Without DESCRIBE on the
+// cluster, the client gets only the events of topics and groups that it may describe.
 func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, error) {
 	if !authorizeTopic(r, security.Read, ledger.Topic) {
 		return nil, kerr.TopicAuthorizationFailed
@@ -36,7 +37,23 @@ func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, er
 	if after == (ledger.ID{}) {
 		a.createLedgerTopic() // created on first use, like other internal topics
 	}
-	return json.Marshal(a.Ledger.Read(a.Now(), after, ledgerPage))
+	page := a.Ledger.Read(a.Now(), after, ledgerPage)
+	if !permitsCluster(r, security.Describe) {
+		page.Events = slices.DeleteFunc(page.Events, func(e *ledger.Event) bool { return !permitsEvent(r, e) })
+	}
+	return json.Marshal(page)
+}
+
+// permitsEvent reports whether a client without DESCRIBE on the cluster may see an event.
+func permitsEvent(r *network.Request, e *ledger.Event) bool {
+	op := security.Describe
+	switch {
+	case e.Topic == "" && e.Group == "", e.Kind == ledger.Denied: // these can name other resources, or ACLs
+		return false
+	case e.Kind == ledger.ConfigChange:
+		op = security.DescribeConfigs
+	}
+	return (e.Topic == "" || permitsTopic(r, op, e.Topic)) && (e.Group == "" || permitsGroup(r, op, e.Group))
 }
 
 // CreateLedgerTopic starts creating the events topic if it is missing, without waiting. The API must be open.
@@ -150,6 +167,9 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 		recordIncrementalAlter(r, before, resp)
 	case *kmsg.AlterConfigsResponse:
 		recordAlterConfigs(r, before, resp)
+	default:
+		recordAccessChanges(r, resp)
+		recordClusterChanges(r, resp)
 	}
 }
 

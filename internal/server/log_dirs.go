@@ -96,6 +96,7 @@ func (a *brokerAPI) alterReplicaLogDirs(
 			}
 		}
 	}
+	recordClusterChanges(r, resp)
 	return resp
 }
 

@@ -34,7 +34,7 @@ var (
 func authorizedOperations(r *network.Request, on security.Resource, all []security.Operation) int32 {
 	var bits int32
 	for _, op := range all {
-		if r.Authorize(op, on) {
+		if r.Permits(op, on) {
 			bits |= 1 << op
 		}
 	}
@@ -63,14 +63,14 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 	resp.Brokers, resp.ControllerID = metadataBrokers(image, r.Listener)
 	if req.Version >= 8 && req.Version <= 10 && req.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = 0
-		if authorizeCluster(r, security.Describe) {
+		if permitsCluster(r, security.Describe) {
 			resp.AuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
 		}
 	}
 	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
 	if all {
 		for name, topic := range image.Topics().All() {
-			if authorizeTopic(r, security.Describe, name) {
+			if permitsTopic(r, security.Describe, name) {
 				resp.Topics = append(resp.Topics, describeTopic(r, image, topic, req))
 				if !r.Reserve(&resp.Topics[len(resp.Topics)-1]) {
 					break
@@ -99,7 +99,7 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		topic := a.metadataTopic(r, image, req, &req.Topics[i])
 		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code &&
 			a.Config.Bool("auto.create.topics.enable") {
-			if topic.ErrorCode = errorCode(a.mayAutoCreate(r, *topic.Topic)); topic.ErrorCode == 0 {
+			if topic.ErrorCode = kerr.TopicAuthorizationFailed.Code; authorizeCreate(r, *topic.Topic) {
 				topic.ErrorCode = kerr.UnknownTopicOrPartition.Code // until creation completes
 				missing = append(missing, *topic.Topic)
 			}
@@ -154,15 +154,6 @@ func (a *brokerAPI) metadataTopic(
 			topicOperations)
 	}
 	return failed
-}
-
-// mayAutoCreate returns an error unless the client may create the topic.
-func (a *brokerAPI) mayAutoCreate(r *network.Request, name string) error {
-	switch {
-	case !internalTopics[name] && !authorizeCluster(r, security.Create) && !authorizeTopic(r, security.Create, name):
-		return kerr.TopicAuthorizationFailed
-	}
-	return nil
 }
 
 // autoCreate starts creating missing topics in the background. Clients see them when they retry.

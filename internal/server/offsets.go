@@ -20,6 +20,11 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 	query := replica.ListOffsetsRequest{
 		ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version,
 	}
+	// Other replica ids reveal offsets above the high watermark and those of followers, as DescribeLogDirs does.
+	if req.ReplicaID != core.ConsumerID && !permitsCluster(r, security.ClusterAction) &&
+		!permitsCluster(r, security.Describe) {
+		query.ReplicaID = core.ConsumerID
+	}
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]
@@ -67,7 +72,7 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 func (a *brokerAPI) offsetForLeaderEpoch(
 	r *network.Request, req *kmsg.OffsetForLeaderEpochRequest,
 ) *kmsg.OffsetForLeaderEpochResponse {
-	clusterAllowed := authorizeCluster(r, security.ClusterAction)
+	clusterAllowed := permitsCluster(r, security.ClusterAction)
 	allowed := make([]bool, len(req.Topics))
 	var queries []replica.EpochQuery
 	for i := range req.Topics {

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/record"
@@ -113,7 +112,7 @@ func (a *brokerAPI) admitProduce(
 		switch {
 		case unauthorizedID:
 			topicErr = kerr.TransactionalIDAuthorizationFailed
-		case topicErr == nil && !authorizeTopic(r, security.Write, name):
+		case topicErr == nil && !authorizeProduce(r, name):
 			topicErr = kerr.TopicAuthorizationFailed
 		}
 		for k := range topic.Partitions {
@@ -174,8 +173,8 @@ func (a *brokerAPI) admitPartition(
 		return kerr.UnsupportedCompressionType
 	case req.Acks < -1 || req.Acks > 1:
 		return kerr.InvalidRequiredAcks
-	case internalTopics[topic] && r.ClientID != broker.AdminClientID:
-		return kerr.InvalidTopicException
+	case internalTopics[topic]:
+		return checkInternalProduce(r)
 	}
 	return nil
 }
@@ -293,7 +292,8 @@ func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDR
 	if req.TransactionalID != nil {
 		return a.initTransactional(r, req)
 	}
-	if !authorizeCluster(r, security.IdempotentWrite) && !a.mayWriteSomeTopic(r) {
+	// WRITE on any topic permits idempotence (KIP-679).
+	if !r.PermitsAny(security.Write, security.Topic) && !authorizeCluster(r, security.IdempotentWrite) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return resp
 	}
@@ -310,14 +310,4 @@ func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDR
 	}
 	resp.ProducerID, resp.ProducerEpoch = id, 0
 	return resp
-}
-
-// mayWriteSomeTopic reports whether the client has WRITE on any topic, which permits idempotence (KIP-679).
-func (a *brokerAPI) mayWriteSomeTopic(r *network.Request) bool {
-	for name := range a.image().Topics().All() {
-		if authorizeTopic(r, security.Write, name) {
-			return true
-		}
-	}
-	return false
 }

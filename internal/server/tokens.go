@@ -106,7 +106,7 @@ func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error
 }
 
 // describedTokens lists the tokens of the requested owners, or of all owners. A token is visible to its owner, its
-// renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
+// requester, its renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
 func describedTokens(
 	r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string,
 ) *kmsg.DescribeDelegationTokenResponse {
@@ -126,14 +126,14 @@ func describedTokens(
 	self := r.Principal.String()
 	found := controller.DescribeDelegationTokens(image, secret, func(token *metadata.DelegationTokenRecord) bool {
 		concerns := func(principal string) bool {
-			return principal == token.Owner || slices.Contains(token.Renewers, principal)
+			return principal == token.Owner || principal == token.Requester || slices.Contains(token.Renewers, principal)
 		}
 		if req.Owners != nil && !slices.ContainsFunc(owners, concerns) {
 			return false
 		}
 		return concerns(self) ||
-			r.Authorize(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
-			r.Authorize(security.DescribeTokens, security.Resource{Type: security.User, Name: token.Owner})
+			r.Permits(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
+			r.Permits(security.DescribeTokens, security.Resource{Type: security.User, Name: token.Owner})
 	})
 	for _, one := range found {
 		detail := kmsg.NewDescribeDelegationTokenResponseTokenDetail()

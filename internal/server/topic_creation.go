@@ -2,9 +2,9 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
 	"sync"
 	"time"
@@ -17,7 +17,6 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -71,7 +70,47 @@ func (t *topicCreation) forClient(r *network.Request, names []string) {
 		}
 		topics = append(topics, topic)
 	}
-	t.start(topics, r.Principal, r.ClientAddr)
+	client := broker.Forwarded{
+		PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
+	}
+	created := ledger.Entry{
+		Reason: ledger.TopicCreated, Cause: "automatic creation for " + r.Principal.String(), Actor: eventActor(r),
+		Info: ledger.AdminInfo{},
+	}
+	t.start(topics, func(ctx context.Context, req *kmsg.CreateTopicsRequest) (*kmsg.CreateTopicsResponse, error) {
+		resp, err := t.forward(ctx, req, client)
+		if err != nil {
+			return nil, err
+		}
+		for _, topic := range resp.Topics {
+			if created.Topic = topic.Topic; topic.ErrorCode == 0 {
+				ledger.Record(t.logger, created)
+			}
+		}
+		return resp, nil
+	})
+}
+
+// createFunc sends a request to the active controller.
+type createFunc func(context.Context, *kmsg.CreateTopicsRequest) (*kmsg.CreateTopicsResponse, error)
+
+// forward sends req on behalf of client.
+func (t *topicCreation) forward(
+	ctx context.Context, req *kmsg.CreateTopicsRequest, client broker.Forwarded,
+) (*kmsg.CreateTopicsResponse, error) {
+	req.Version = 5 // the last version that the mutation quota throttles instead of rejecting
+	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID("broker")).AppendRequest(nil, req, 0)
+	client.Request = frame[wire.FrameSizeBytes:]
+	response, err := t.broker.Forward(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+	_, body, err := wire.DecodeResponseHeader(response, req.Key(), req.IsFlexible())
+	if err != nil {
+		return nil, err
+	}
+	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
+	return resp, resp.ReadFrom(body)
 }
 
 // internal creates an internal topic with its required settings. With topic defaults, retention would delete committed
@@ -116,7 +155,7 @@ func (t *topicCreation) internal(name string) {
 	default:
 		return // other internal topics have no coordinator in Stele
 	}
-	t.start([]kmsg.CreateTopicsRequestTopic{topic}, security.Anonymous, net.IPv4zero)
+	t.start([]kmsg.CreateTopicsRequestTopic{topic}, t.broker.CreateInternalTopic)
 }
 
 func (t *topicCreation) internalFactor(topic string) int16 {
@@ -124,7 +163,7 @@ func (t *topicCreation) internalFactor(topic string) int16 {
 }
 
 // start begins creating the topics that are not already being created.
-func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) {
+func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, send createFunc) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ctx.Err() != nil {
@@ -142,15 +181,13 @@ func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, principal 
 	}
 	t.running.Go(func() {
 		for part := range slices.Chunk(wanted, createBatchSize) {
-			t.createAndLog(part, principal, client)
+			t.createAndLog(part, send)
 		}
 	})
 }
 
-func (t *topicCreation) createAndLog(
-	topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP,
-) {
-	failed, err := t.create(topics, principal, client)
+func (t *topicCreation) createAndLog(topics []kmsg.CreateTopicsRequestTopic, send createFunc) {
+	failed, err := t.create(topics, send)
 	if err != nil && t.ctx.Err() == nil {
 		t.logger.Warn("automatic topic creation failed", "failed", failed, "requested", len(topics), "cause", err)
 	}
@@ -162,28 +199,13 @@ func (t *topicCreation) createAndLog(
 }
 
 // create sends one CreateTopics request. It returns the number of failed topics and the first error.
-func (t *topicCreation) create(
-	topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP,
-) (failed int, first error) {
+func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, send createFunc) (failed int, first error) {
 	ctx, cancel := context.WithTimeout(t.ctx, createTimeout)
 	defer cancel()
 	req := kmsg.NewPtrCreateTopicsRequest()
-	req.Version = 5 // the last version that the mutation quota throttles instead of rejecting
 	req.TimeoutMillis = int32(createTimeout.Milliseconds())
 	req.Topics = topics
-	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID("broker")).AppendRequest(nil, req, 0)
-	response, err := t.broker.Forward(ctx, broker.Forwarded{
-		Request: frame[wire.FrameSizeBytes:], PrincipalType: principal.Type, PrincipalName: principal.Name,
-		ClientAddress: client,
-	})
-	if err != nil {
-		return len(topics), err
-	}
-	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
-	_, body, err := wire.DecodeResponseHeader(response, req.Key(), req.IsFlexible())
-	if err == nil {
-		err = resp.ReadFrom(body)
-	}
+	resp, err := send(ctx, req)
 	if err != nil {
 		return len(topics), err
 	}
@@ -195,6 +217,10 @@ func (t *topicCreation) create(
 		setting := config.ReplicationSetting(resp.Topics[i].Topic)
 		if setting != "" && err == kerr.InvalidReplicationFactor {
 			err = fmt.Errorf("fewer brokers than %s=%d: start more, or lower it", setting, t.config.Int(setting))
+		}
+		if internalTopics[resp.Topics[i].Topic] && err == kerr.TopicAuthorizationFailed {
+			err = errors.New("this broker's principal lacks CREATE on the cluster: grant it with `stele acl add`, " +
+				"or add the principal to super.users on the controllers")
 		}
 		if failed++; first == nil {
 			first = fmt.Errorf("%s: %w", resp.Topics[i].Topic, err)

@@ -36,10 +36,11 @@ func (a *brokerAPI) describeTopicPartitions(
 	}
 	var hidden []string
 	for _, name := range names {
-		if !authorizeTopic(r, security.Describe, name) {
-			if !all {
-				hidden = append(hidden, name)
-			}
+		if all && !permitsTopic(r, security.Describe, name) {
+			continue
+		}
+		if !all && !authorizeTopic(r, security.Describe, name) {
+			hidden = append(hidden, name)
 			continue
 		}
 		if page.remaining == 0 {

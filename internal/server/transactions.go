@@ -417,7 +417,7 @@ func (a *brokerAPI) describeTransaction(
 	out.State, out.TimeoutMillis, out.StartTimestamp = found.State.String(), found.TimeoutMs, found.Start
 	out.ProducerID, out.ProducerEpoch = found.ProducerID, found.ProducerEpoch
 	for _, tp := range found.Partitions {
-		if !authorizeTopic(r, security.Describe, tp.Topic) {
+		if !permitsTopic(r, security.Describe, tp.Topic) {
 			continue
 		}
 		n := len(out.Topics)
@@ -477,7 +477,7 @@ func (a *brokerAPI) listTransactions(
 		return resp
 	}
 	for _, one := range listed {
-		if !authorizeTransactionalID(r, security.Describe, one.ID) {
+		if !r.Permits(security.Describe, security.Resource{Type: security.TransactionalID, Name: one.ID}) {
 			continue
 		}
 		out := kmsg.NewListTransactionsResponseTransactionState()

@@ -10,6 +10,8 @@ const (
 	TagTransactionClientHost = 10001
 	// TagDiskSpace holds a JSON-encoded DiskSpace in a directory of a DescribeLogDirs response.
 	TagDiskSpace = 21332
+	// TagDenials holds, in an Envelope response, a JSON list of the operations that the forwarded request was denied.
+	TagDenials = 21333
 )
 
 // DiskSpace describes how close the volume of a log directory is to being full.

@@ -135,3 +135,9 @@ func (r *QuorumPeerResponse) ReadFrom(src []byte) error {
 	skipTags(&b)
 	return b.Complete()
 }
+
+// Denied reports whether the peer responded with CLUSTER_AUTHORIZATION_FAILED. All other fields are then unset.
+func (r *QuorumPeerResponse) Denied() bool {
+	const clusterAuthorizationFailed = 31
+	return r.ErrorCode == clusterAuthorizationFailed
+}

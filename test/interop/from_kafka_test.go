@@ -107,7 +107,7 @@ func follows(got []string, err error, from, count int) error {
 	return err
 }
 
-// useKafkaConfig configures Stele with Kafka's server.properties, minus the authorizer, which Stele rejects.
+// useKafkaConfig configures Stele with Kafka's server.properties.
 func (s *stele) useKafkaConfig(node *reference.Node, data string) error {
 	text, err := os.ReadFile(filepath.Join(node.Dir, "server.properties"))
 	if err != nil {
@@ -117,7 +117,6 @@ func (s *stele) useKafkaConfig(node *reference.Node, data string) error {
 	for line := range strings.Lines(string(text)) {
 		name, _, _ := strings.Cut(strings.TrimSpace(line), "=")
 		switch name {
-		case "authorizer.class.name", "super.users", "allow.everyone.if.no.acl.found":
 		case "log.dirs":
 			kept = append(kept, "log.dirs="+data+"\n")
 		default:

@@ -47,6 +47,7 @@ var layers = []layer{
 	{"epoch", "vfs", pureLayer},
 	{"metadata", "config codec", pureLayer},
 	{"security", "metadata", 0},
+	{"security/acl", "metadata security", 0},
 	{"log/index", "record vfs", pureLayer},
 	{"log/producer", "record vfs log/index", pureLayer},
 	{"log/diskspace", "vfs", offline},

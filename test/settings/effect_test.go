@@ -29,7 +29,8 @@ type probe struct {
 }
 
 func allProbes() []probe {
-	return slices.Concat(topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes)
+	return slices.Concat(topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes,
+		authorizerProbes)
 }
 
 // A change is one way to apply a setting. Without a kind, it is static.
