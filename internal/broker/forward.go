@@ -19,6 +19,8 @@ type Forwarded struct {
 	PrincipalType string
 	PrincipalName string
 	ClientAddress net.IP
+	// DelegationToken is set if the client authenticated with a token of the principal.
+	DelegationToken bool
 	// OnDenials, unless nil, receives the tagged field wire.TagDenials if the response has it.
 	OnDenials func(field []byte)
 }
@@ -32,7 +34,7 @@ var ErrVersionUnknownToController = errors.New("the controller does not know thi
 func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	req := kmsg.NewPtrEnvelopeRequest()
 	req.RequestData = f.Request
-	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName)
+	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName, f.DelegationToken)
 	req.ClientHostAddress = rawAddress(f.ClientAddress)
 	resp, err := b.forwarding.Do(ctx, req)
 	if err != nil {
@@ -68,11 +70,11 @@ func (b *Broker) CreateInternalTopic(
 
 // encodePrincipal writes the DefaultPrincipalData message, version 0: int16
 // version, then flexible {type, name, token authenticated}.
-func encodePrincipal(kind, name string) []byte {
+func encodePrincipal(kind, name string, token bool) []byte {
 	data := kbin.AppendInt16(nil, 0)
 	data = kbin.AppendCompactString(data, kind)
 	data = kbin.AppendCompactString(data, name)
-	data = kbin.AppendBool(data, false)
+	data = kbin.AppendBool(data, token)
 	return kbin.AppendUvarint(data, 0)
 }
 

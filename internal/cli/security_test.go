@@ -8,11 +8,16 @@ import (
 	"testing"
 )
 
-// A node configured with TLS, SASL or a Java authorizer fails to start instead of running unsecured.
-func TestUnsupportedSecurityIsRejected(t *testing.T) {
+// A node configured for TLS or SASL without credentials, or with a Java plug-in, fails to start instead of running
+// unsecured.
+func TestIncompleteSecurityIsRejected(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string][]string{
-		"SASL_SSL": {"listeners=SASL_SSL://127.0.0.1:0,CONTROLLER://127.0.0.1:0"},
+		"listener.security.protocol.map": {"listeners=SASL_SSL://127.0.0.1:0,CONTROLLER://127.0.0.1:0"},
+		"cannot load Java plug-ins": {
+			"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+			"listener.name.plaintext.plain.sasl.server.callback.handler.class=com.example.LdapHandler",
+		},
 		"EXTERNAL": {
 			"listeners=EXTERNAL://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
 			"listener.security.protocol.map=EXTERNAL:SSL,CONTROLLER:PLAINTEXT",

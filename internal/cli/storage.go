@@ -2,6 +2,8 @@ package cli
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
@@ -71,15 +73,20 @@ func newStorageFormat(e *env) *cobra.Command {
 	var o serveOptions
 	var level int
 	var again, standalone bool
+	var credentials []string
 	cmd := &cobra.Command{
 		Use:   "format",
 		Short: "Format a node's directories before its first start",
 		Long: `Format a node's missing or empty directories. ` + "`stele serve`" + ` does this automatically; use this
 command to prepare them in advance, to bootstrap a dynamic quorum, or to choose an older
-metadata.version. The cluster ID is cluster.id; if that is unset, a single voter generates one.`,
+metadata.version. The cluster ID is cluster.id; if that is unset, a single voter generates one.
+
+--add-scram creates the first SCRAM users, such as the one with which brokers connect to each
+other. Give every controller the same users: the first active one creates them.`,
 		Example: `  stele storage format --data-dir /var/lib/stele
   stele storage format --config server.properties --set cluster.id=orders --standalone
-  stele storage format --data-dir /var/lib/stele --metadata-version 25`,
+  stele storage format --data-dir /var/lib/stele --metadata-version 25
+  stele storage format --config server.properties --add-scram 'SCRAM-SHA-256=[name=admin,password=secret]'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.dirGiven = cmd.Flags().Changed("data-dir")
@@ -93,12 +100,16 @@ metadata.version. The cluster ID is cluster.id; if that is unset, a single voter
 			}
 			formatted, cluster, err := node.Format(c, node.FormatOptions{
 				MetadataVersion: metadata.Level(level), IgnoreFormatted: again, Standalone: standalone,
+				ScramCredentials: credentials,
 			})
 			if errors.Is(err, node.ErrFormatOptions) {
 				return usageError{err}
 			}
 			if err != nil {
 				return err
+			}
+			if len(credentials) > 0 && (!c.HasRole("controller") || !slices.Contains(formatted, c.MetadataDir())) {
+				fmt.Fprintln(e.err, "warning: --add-scram applies only when a controller's metadata directory is formatted")
 			}
 			if e.output == "json" {
 				return e.json(map[string]any{"cluster": cluster, "node": c.Int("node.id"), "formatted": formatted})
@@ -114,6 +125,8 @@ metadata.version. The cluster ID is cluster.id; if that is unset, a single voter
 		"metadata.version level of the new cluster; single voter only")
 	cmd.Flags().BoolVar(&standalone, "standalone", false,
 		"make this node the only initial voter of a dynamic quorum; use on one node only")
+	cmd.Flags().StringArrayVarP(&credentials, "add-scram", "S", nil,
+		"initial SCRAM user, as SCRAM-SHA-256=[name=USER,password=PASSWORD]; may be repeated")
 	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed if the directories are already formatted")
 	return cmd
 }

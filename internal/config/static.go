@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -21,6 +22,9 @@ func (b *Broker) Given(name string) (string, bool) {
 	return g.value, ok
 }
 
+// GivenNames returns the names of the explicit settings, sorted.
+func (b *Broker) GivenNames() []string { return slices.Sorted(maps.Keys(b.given)) }
+
 func (b *Broker) values() Values { return Layers{Static: b}.EffectiveBroker() }
 
 // Values returns the typed getters of this configuration.
@@ -29,12 +33,7 @@ func (b *Broker) Values() Values { return b.values() }
 // validate checks all explicit values and returns warnings for unknown or ignored settings.
 func (b *Broker) validate() ([]Warning, error) {
 	var warnings []Warning
-	names := make([]string, 0, len(b.given))
-	for name := range b.given {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range b.GivenNames() {
 		g := b.given[name]
 		if strings.HasPrefix(name, providerPrefix) {
 			continue

@@ -32,7 +32,6 @@ const (
 
 var (
 	jvmTuning      = Support{Tuning, "it tunes Kafka's JVM implementation"}
-	needsSecurity  = Support{Inactive, "TLS, SASL and ACL enforcement are not supported"}
 	needsTiering   = Support{Inactive, "tiered storage is not supported"}
 	needsShare     = Support{Inactive, "share groups are not supported"}
 	needsStreams   = Support{Inactive, "streams groups are not supported"}

@@ -178,8 +178,9 @@ func (o *op) minISRForELR() []metadata.Record {
 }
 
 // Activate renews broker sessions, schedules the periodic tasks, aborts any open metadata transaction, and bootstraps
-// an empty cluster at the given metadata.version. Call it after applying the first entry of the new term.
-func (c *Controller) Activate(at At, level metadata.Level) Result {
+// an empty cluster at the given metadata.version and with the given SCRAM credentials. Call it after applying the first
+// entry of the new term.
+func (c *Controller) Activate(at At, level metadata.Level, credentials ...metadata.Record) Result {
 	o := c.begin(at)
 	c.active = true
 	c.contacts = map[int32]*contact{}
@@ -195,7 +196,7 @@ func (c *Controller) Activate(at At, level metadata.Level) Result {
 	if o.img.MetadataVersion() != 0 {
 		return o.result(true, nil)
 	}
-	recs := metadata.BootstrapRecords(level)
+	recs := append(metadata.BootstrapRecords(level), credentials...)
 	for _, rec := range recs {
 		if f, ok := rec.(*metadata.FeatureLevelRecord); ok && f.Name == metadata.FeatureELR {
 			recs = append(recs, &metadata.ConfigRecord{

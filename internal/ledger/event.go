@@ -42,7 +42,8 @@ const (
 	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
 	Access          Kind = "access"            // an ACL, credential or quota was changed
 	Token           Kind = "token"             // a delegation token was created, renewed or expired
-	Denied          Kind = "denied"            // a client was denied access
+	Denied          Kind = "denied"            // a client was denied access or failed to authenticate
+	Security        Kind = "security"          // a node's certificates or credentials changed, expire or were rejected
 )
 
 // Kinds lists all kinds.
@@ -50,6 +51,7 @@ func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
+		Security,
 	}
 }
 

@@ -259,6 +259,25 @@ type DenialInfo struct {
 
 func (DenialInfo) describe(Reason) (Kind, Cost, string) { return Denied, Cost{}, "access denied" }
 
+// AuthenticationInfo describes a client that failed to authenticate.
+type AuthenticationInfo struct {
+	Host      string `detail:"host"`
+	Listener  string `detail:"listener"`
+	Mechanism string `detail:"mechanism,omit"` // empty if the client did not get as far as SASL
+}
+
+func (AuthenticationInfo) describe(Reason) (Kind, Cost, string) { return Denied, Cost{}, "" }
+
+// SecurityInfo describes a change or a fault in the TLS and SASL configuration of a listener.
+type SecurityInfo struct {
+	Listener string `detail:"listener"`
+	Address  string `detail:"address,omit"` // PeerRejected
+	Subject  string `detail:"subject,omit"` // of the certificate
+	Expires  string `detail:"expires,omit"` // RFC 3339
+}
+
+func (SecurityInfo) describe(Reason) (Kind, Cost, string) { return Security, Cost{}, "" }
+
 // details returns the tagged fields of a payload. The fields of nested structs are flattened.
 func details(payload reflect.Value) (attrs []slog.Attr) {
 	for field, value := range payload.Fields() {

@@ -115,6 +115,18 @@ const (
 	NoAllowACL    Reason = "no-allow-acl"
 	DenyACL       Reason = "deny-acl"
 	ACLsNotLoaded Reason = "acls-not-loaded"
+
+	AuthenticationFailed Reason = "authentication-failed"
+)
+
+// Reasons of Security.
+const (
+	CredentialsReloaded    Reason = "credentials-reloaded"
+	ReloadRejected         Reason = "reload-rejected"
+	CertificateExpiring    Reason = "certificate-expiring"
+	CertificateExpired     Reason = "certificate-expired"
+	SigningKeysUnavailable Reason = "signing-keys-unavailable"
+	PeerRejected           Reason = "peer-rejected"
 )
 
 // descriptions has the text of each reason that needs one. It is the message of an event whose type has no message of
@@ -183,6 +195,14 @@ var descriptions = map[Reason]string{
 	TooFewReplicas:      "internal topic has too few replicas for this cluster",
 	VoterReplaced:       "replaced a voter that lost its metadata directory",
 
+	AuthenticationFailed:   "authentication failed",
+	CredentialsReloaded:    "certificates and credentials reloaded",
+	ReloadRejected:         "changed certificates or credentials are unusable; the previous ones stay in use",
+	CertificateExpiring:    "certificate expires soon",
+	CertificateExpired:     "certificate has expired; new connections fail",
+	SigningKeysUnavailable: "OAuth signing keys cannot be downloaded; the previous ones stay in use",
+	PeerRejected:           "authentication with another node failed; retrying",
+
 	DirectoryOffline: "log directory is offline",
 	DiskFilling:      "log directory is filling up; writes will be rejected at this rate",
 	DiskNearlyFull:   "log directory is nearly full; running retention and throttling producers",
@@ -205,6 +225,8 @@ var levels = map[Reason]slog.Level{
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
+	ReloadRejected: slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
+	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.

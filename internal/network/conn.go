@@ -3,6 +3,7 @@ package network
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -11,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -50,6 +53,15 @@ type conn struct {
 	r      *bufio.Reader
 	names  wire.Names // used by the reader only
 
+	// Set by the reader while it authenticates the client, when no request is in flight.
+	identity  authn.Identity
+	mechanism string       // of SASL; empty without it
+	pending   *pendingConn // nil on a PLAINTEXT listener, like socket
+	socket    *socket
+	tls       *tls.Conn // nil without TLS
+
+	forgotten chan struct{} // closed when the connection no longer counts towards any limit
+
 	readUntil  time.Time // current read deadline; reader only
 	writeUntil time.Time // current write deadline
 
@@ -80,7 +92,8 @@ func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
 		srv: s, ln: ln, nc: nc, remote: nc.RemoteAddr().String(), ip: ip, id: s.nextConn.Add(1),
 		r:        bufio.NewReaderSize(nc, firstBytes),
 		queue:    make(chan *Request, s.opts.MaxInFlight),
-		progress: make(chan struct{}, 1),
+		progress: make(chan struct{}, 1), forgotten: make(chan struct{}),
+		identity: authn.Identity{Principal: security.Anonymous},
 	}
 	c.ctx, c.kill = context.WithCancelCause(context.Background())
 	c.handling, c.drain = context.WithCancelCause(c.ctx)
@@ -92,8 +105,11 @@ func (c *conn) serve() {
 	// Closing the socket interrupts blocked reads and writes.
 	stop := context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
 	var responder sync.WaitGroup
-	responder.Go(c.respond)
-	why := c.read()
+	why := c.authenticate()
+	if why == nil {
+		responder.Go(c.respond)
+		why = c.read()
+	}
 	if err := c.flush(); err != nil {
 		why = err
 	}
@@ -108,6 +124,8 @@ func (c *conn) serve() {
 	responder.Wait()
 	if cause := context.Cause(c.ctx); cause != nil {
 		why = cause
+	} else if c.tls != nil {
+		_ = c.tls.CloseWrite() // without close_notify, some clients report an error instead of a disconnect
 	}
 	stop()
 	c.kill(why)
@@ -135,6 +153,16 @@ func (c *conn) read() error {
 		}
 		size, key, err := c.next()
 		if err != nil {
+			return err
+		}
+		if key == keySaslHandshake && !c.identity.Expires.IsZero() {
+			if err := c.reauthenticate(); err != nil {
+				return err
+			}
+			continue
+		}
+		// Checked on arrival: the client cannot renew its session before the requests that it has sent are served.
+		if err := c.checkSession(); err != nil {
 			return err
 		}
 		if err := c.await(key == wire.KeyProduce); err != nil {
@@ -245,7 +273,7 @@ func (c *conn) next() (size int, key int16, err error) {
 		head, err := c.r.Peek(wire.FrameSizeBytes)
 		if err == nil {
 			// Reject an invalid size without waiting for more bytes.
-			if size, err = wire.ParseFrameSize(head, c.srv.opts.MaxRequest); err != nil {
+			if size, err = frameSize(head, c.srv.opts.MaxRequest); err != nil {
 				return 0, 0, err
 			}
 			head, err = c.r.Peek(peekBytes)
@@ -264,7 +292,7 @@ func (c *conn) next() (size int, key int16, err error) {
 			} else if time.Since(idleSince) >= c.srv.opts.MaxIdle {
 				return 0, 0, errIdle
 			}
-		case errors.Is(err, io.EOF):
+		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 			c.srv.peerClosed(c)
 			return 0, 0, errPeerClosed
 		default:

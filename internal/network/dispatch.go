@@ -40,10 +40,12 @@ type Request struct {
 	CorrelationID int32
 	ClientID      string
 	Principal     security.Principal
-	Listener      string // name of the listener
-	Scope         wire.Scope
-	ClientAddr    net.IP
-	ConnID        uint64 // unique within the process
+	// DelegationToken is set if the client authenticated with a token of Principal (KIP-48).
+	DelegationToken bool
+	Listener        string // name of the listener
+	Scope           wire.Scope
+	ClientAddr      net.IP
+	ConnID          uint64 // unique within the process
 	// SoftwareName and SoftwareVersion come from ApiVersions (KIP-511); they are empty if the client sent none.
 	SoftwareName, SoftwareVersion string
 	Received                      time.Time
@@ -78,9 +80,6 @@ func (r *Request) Context() context.Context {
 	}
 	return r.conn.handling
 }
-
-// Protected returns Listener.Protected of the listener that received the request.
-func (r *Request) Protected() bool { return r.conn.ln.protected }
 
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
@@ -287,7 +286,7 @@ func logLevel(err error) slog.Level {
 	case errors.As(err, &costly), errors.As(err, &frame), errors.Is(err, wire.ErrMalformed),
 		errors.Is(err, errTooSlow), errors.Is(err, errPreempted):
 		return slog.LevelWarn
-	case errors.As(err, &unsupported):
+	case errors.As(err, &unsupported), errors.Is(err, errSessionExpired), errors.Is(err, errTLSClient):
 		return slog.LevelInfo
 	default:
 		return slog.LevelDebug

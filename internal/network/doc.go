@@ -4,9 +4,10 @@
 // Invariants:
 //   - Responses on a connection are sent in request order.
 //   - Request and response memory above a small per-connection allowance is charged to a budget.
+//   - On a listener with TLS or SASL, no request reaches a handler or a budget before authentication.
 //   - Replication and controller traffic never wait for memory that clients hold.
 //   - A malformed request or a handler panic closes only its own connection.
 //
 // A Server owns one goroutine per listener and two per connection. Lock order: metrics.mu, then Server.mu or lane.mu;
-// conn.mu is a leaf. No lock is held during IO or while a handler runs.
+// conn.mu and pendingConns.mu are leaves. No lock but socket.mu is held during IO, and none while a handler runs.
 package network

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -17,8 +18,8 @@ type Listener struct {
 	Name    string     // as in listeners, e.g. PLAINTEXT
 	Address string     // host:port to bind; port 0 picks a free one
 	Scope   wire.Scope // ScopeController for those in controller.listener.names, else ScopeBroker
-	// Protected is set if the listener authenticates its clients.
-	Protected bool
+	// Security is nil if the listener uses neither TLS nor SASL.
+	Security *authn.Listener
 	// Dedicated marks the inter-broker listener of a broker that has other listeners for clients.
 	Dedicated bool
 }
@@ -51,7 +52,8 @@ func (e *ListenError) Unwrap() error { return e.Err }
 type listener struct {
 	name      string
 	scope     wire.Scope
-	protected bool
+	security  *authn.Listener
+	pending   *pendingConns // nil if security is
 	dedicated bool
 	handlers  handlers
 	l         net.Listener
@@ -89,21 +91,13 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	}
 	from := ip.String()
 	c := s.newConn(ln, nc, ip)
-	limit, value := "", 0
-	s.mu.Lock()
-	switch {
-	case s.stopped:
-		limit = "shutdown"
-	case len(s.conns) >= s.socketLimit(ln):
-		limit, value = "max.connections", s.socketLimit(ln)
-	default:
-		limit, value = s.quotas[ln.scope].acquire(ln, from)
+	if ln.pending != nil {
+		ln.pending.awaitSlot(s.draining)
 	}
-	if limit == "" {
-		s.conns[c] = struct{}{}
-		s.serving.Add(1)
+	limit, value := s.register(c, from)
+	if limit == "max.connections" && s.evictStalled(ln) {
+		limit, value = s.register(c, from)
 	}
-	s.mu.Unlock()
 	if limit != "" {
 		s.metrics.connectionRejected(limit)
 		s.logConnection(slog.LevelInfo, "connection rejected", "listener", ln.name, "client", c.remote, "limit", limit,
@@ -111,6 +105,9 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 		c.kill(errShutdown)
 		_ = nc.Close() // nothing was written
 		return
+	}
+	if ln.pending != nil {
+		c.pending = ln.pending.add(c, from)
 	}
 	s.metrics.connectionAccepted(ln.name)
 	wire.SetSocketBuffers(nc, s.opts.ReceiveBuffer, s.opts.SendBuffer)
@@ -121,7 +118,25 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	}()
 }
 
+// register counts a connection, or returns the name and value of the limit that rejects it.
+func (s *Server) register(c *conn, from string) (limit string, value int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.stopped:
+		return "shutdown", 0
+	case len(s.conns) >= s.socketLimit(c.ln):
+		return "max.connections", s.socketLimit(c.ln)
+	}
+	if limit, value = s.quotas[c.ln.scope].acquire(c.ln, from); limit == "" {
+		s.conns[c] = struct{}{}
+		s.serving.Add(1)
+	}
+	return limit, value
+}
+
 func (s *Server) forget(c *conn, from string) {
+	defer close(c.forgotten)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)

@@ -17,7 +17,9 @@ type Stats struct {
 	Accepted      map[string]uint64    // connections, by listener
 	Rejected      map[string]uint64    // rejected connections, by limit name
 	Software      map[[2]string]uint64 // connections by the client's software name and version
-	Panics        uint64               // handler panics
+	// Authentications counts them by listener, SASL mechanism and result.
+	Authentications map[[3]string]uint64
+	Panics          uint64 // handler panics
 }
 
 type metrics struct {
@@ -27,10 +29,14 @@ type metrics struct {
 	mu                 sync.Mutex // guards the maps; events are rare
 	accepted, rejected map[string]uint64
 	software           map[[2]string]uint64
+	authentications    map[[3]string]uint64
 }
 
 func newMetrics() *metrics {
-	return &metrics{accepted: map[string]uint64{}, rejected: map[string]uint64{}, software: map[[2]string]uint64{}}
+	return &metrics{
+		accepted: map[string]uint64{}, rejected: map[string]uint64{}, software: map[[2]string]uint64{},
+		authentications: map[[3]string]uint64{},
+	}
 }
 
 func (m *metrics) observe(r *Request) {
@@ -49,6 +55,12 @@ func (m *metrics) connectionRejected(limit string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.rejected[limit]++
+}
+
+func (m *metrics) authentication(listener, mechanism, result string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.authentications[[3]string{listener, mechanism, result}]++
 }
 
 // maxSoftware limits the distinct client software labels, because clients choose their values.
@@ -72,6 +84,7 @@ func (s *Server) Stats() Stats {
 	return Stats{
 		Connections: s.Connections(), RequestMemory: s.traffic.used(), Panics: m.panics.Load(),
 		Accepted: maps.Clone(m.accepted), Rejected: maps.Clone(m.rejected), Software: maps.Clone(m.software),
+		Authentications: maps.Clone(m.authentications),
 	}
 }
 
@@ -88,6 +101,11 @@ var (
 		"kafka.server:type=socket-server-metrics connection-creation-total")
 	metricRejected = catalog.Counter("stele_connections_refused_total",
 		"Connections rejected, by the limit that they exceeded.", "")
+	metricAuthentications = catalog.Counter("stele_authentications_total",
+		"Authentications and re-authentications by listener, SASL mechanism and result: succeeded, failed, stalled, "+
+			"or expired for a session that was not renewed.",
+		"kafka.server:type=socket-server-metrics successful-authentication-total, failed-authentication-total and "+
+			"expired-connections-killed-count")
 	metricRequests = catalog.Histogram("stele_request_seconds",
 		"Time from receiving a request to sending its response, including waits for records or replication, by API.",
 		"kafka.network:type=RequestMetrics,name=TotalTimeMs (and RequestsPerSec)")
@@ -110,6 +128,9 @@ func (s *Server) Collect(sink telemetry.Sink) {
 	}
 	for limit, n := range st.Rejected {
 		sink.Value(metricRejected, float64(n), "limit", limit)
+	}
+	for key, n := range st.Authentications {
+		sink.Value(metricAuthentications, float64(n), "listener", key[0], "mechanism", key[1], "result", key[2])
 	}
 	for software, n := range st.Software {
 		sink.Value(metricSoftware, float64(n), "name", software[0], "version", software[1])

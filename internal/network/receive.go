@@ -10,7 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -23,7 +22,8 @@ var errArrived = errors.New("the request body is complete")
 // receive admits, reads and decodes the next request. After an error no memory is held and no handler has run.
 func (c *conn) receive(key int16, size int) (*Request, error) {
 	r := &Request{
-		Key: key, Size: size, Principal: security.Anonymous, Listener: c.ln.name, Scope: c.ln.scope,
+		Key: key, Size: size, Listener: c.ln.name, Scope: c.ln.scope,
+		Principal: c.identity.Principal, DelegationToken: c.identity.DelegationToken,
 		ClientAddr: c.ip, ConnID: c.id, SoftwareName: c.software, SoftwareVersion: c.softwareVersion,
 		conn: c, budgets: c.budgetsFor(key),
 	}
@@ -86,7 +86,10 @@ func (c *conn) readBody(r *Request) error {
 
 // awaitBody reads into a growing buffer until the rest of the body can be read without blocking.
 func (c *conn) awaitBody(r *Request) error {
-	for arrived := c.arrived(r); arrived < r.Size; arrived = c.arrived(r) {
+	if c.tls != nil && r.Size <= tlsRecord {
+		return c.fill(r, r.Size) // no more than crypto/tls buffers for every connection
+	}
+	for arrived := c.arrived(r); !c.complete(r, arrived); arrived = c.arrived(r) {
 		n := r.Size
 		for n/bodyGrowth > arrived {
 			n /= bodyGrowth
@@ -99,7 +102,7 @@ func (c *conn) awaitBody(r *Request) error {
 			growReceiveBuffer(c.nc, r.Size)
 		}
 		err := r.receiving.take(c.handling, memory, func() error {
-			if c.arrived(r) >= r.Size {
+			if c.complete(r, c.arrived(r)) {
 				return errArrived
 			}
 			return c.checkPeer()
@@ -145,6 +148,15 @@ func (c *conn) arrived(r *Request) int {
 	return n
 }
 
+// complete reports whether r's body can be read without blocking. With TLS, the bytes in the socket do not prove that:
+// a client can pad its records, and would then hold the memory of later stages for as long as it likes.
+func (c *conn) complete(r *Request, arrived int) bool {
+	if c.tls != nil {
+		return r.body != nil && len(r.body.B) == r.Size
+	}
+	return arrived >= r.Size
+}
+
 // fill reads until r.body holds n bytes.
 func (c *conn) fill(r *Request, n int) error {
 	if old := r.body; old == nil {
@@ -160,7 +172,7 @@ func (c *conn) fill(r *Request, n int) error {
 				return err
 			}
 		}
-		read, err := c.r.Read(body.B[len(body.B):n])
+		read, err := c.readInto(body.B[len(body.B):n])
 		body.B = body.B[:len(body.B)+read]
 		c.bytesRead.Add(int64(read))
 		if err != nil && len(body.B) < n {
@@ -168,6 +180,15 @@ func (c *conn) fill(r *Request, n int) error {
 		}
 	}
 	return nil
+}
+
+// readInto reads some of the len(p) bytes that the caller waits for.
+func (c *conn) readInto(p []byte) (int, error) {
+	if c.tls != nil {
+		c.socket.wanted = len(p)
+		defer func() { c.socket.wanted = 0 }()
+	}
+	return c.r.Read(p)
 }
 
 // beforeRead sets the idle deadline. It fails during shutdown, which does not wait for incomplete requests.
@@ -183,7 +204,7 @@ func (c *conn) beforeRead() error {
 // readError converts the error of a read inside a frame to the reason for closing the connection.
 func (c *conn) readError(err error) error {
 	switch {
-	case errors.Is(err, io.EOF):
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		c.srv.peerClosed(c)
 		return errPeerClosed
 	case !errors.Is(err, os.ErrDeadlineExceeded):

@@ -101,7 +101,11 @@ func (c *conn) writeBytes(b []byte) error {
 		if err := c.extendWriteDeadline(); err != nil {
 			return err
 		}
-		n, err := c.nc.Write(b[:min(len(b), writeStep)])
+		write := c.nc.Write
+		if c.tls != nil {
+			write = c.writeTLS
+		}
+		n, err := write(b[:min(len(b), writeStep)])
 		if err != nil {
 			return err
 		}
@@ -114,16 +118,21 @@ func (c *conn) writeBytes(b []byte) error {
 // writeRange sends part of a file, with sendfile if possible. A short file is an error that closes the connection,
 // because the frame size has already been sent.
 func (c *conn) writeRange(r wire.FileRange) error {
-	if tcp, isTCP := c.nc.(*net.TCPConn); isTCP {
+	if tcp, isTCP := c.nc.(*net.TCPConn); isTCP && c.tls == nil {
 		if file, done, lent := r.Lend(); lent {
 			defer done()
 			return c.sendfile(tcp, file, r)
 		}
 	}
-	buf := wire.NewBuffer(min(r.Length, writeStep))
+	step := tlsRecord
+	if c.srv.takeBatch() {
+		defer c.srv.releaseBatch()
+		step = tlsBatch
+	}
+	buf := wire.NewBuffer(min(r.Length, step))
 	defer buf.Release()
 	for r.Length > 0 {
-		part := buf.B[:min(r.Length, writeStep)]
+		part := buf.B[:min(r.Length, step)]
 		n, err := r.File.ReadAt(part, r.Position)
 		if n < len(part) {
 			if err == nil {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -51,6 +52,9 @@ type Options struct {
 	WriteTimeout              time.Duration // timeout for a stalled write; default 30 s
 	MaxInFlight               int           // Produce requests per connection; default 64
 	MaxInFlightBytes          int           // unappended bytes per connection; default 8 MiB
+	// connection.authentication.timeout.ms; default 30 s
+	AuthenticationTimeout     time.Duration
+	FailedAuthenticationDelay time.Duration // connection.failed.authentication.delay.ms
 	// Listen opens a socket; the default is net.Listen. Simulators supply an in-memory network.
 	Listen func(network, address string) (net.Listener, error)
 }
@@ -71,6 +75,7 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt})
 	setDefault(&o.MaxSockets, math.MaxInt)
 	setDefault(&o.WriteTimeout, 30*time.Second)
+	setDefault(&o.AuthenticationTimeout, 30*time.Second)
 	setDefault(&o.MaxInFlight, 64)
 	setDefault(&o.MaxInFlightBytes, 8<<20)
 	if o.RequestMemory <= 0 {
@@ -114,6 +119,7 @@ type Server struct {
 	traffic traffic
 	metrics *metrics
 	lines   quota.LogLimiter
+	batches chan struct{} // one element for each batch buffer in use
 
 	nextConn  atomic.Uint64
 	listeners []*listener
@@ -132,7 +138,7 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{
 		opts: o.withDefaults(), draining: make(chan struct{}),
-		conns: make(map[*conn]struct{}),
+		conns: make(map[*conn]struct{}), batches: make(chan struct{}, maxBatches),
 	}
 	s.quotas = map[wire.Scope]*connectionQuota{
 		wire.ScopeBroker: newConnectionQuota(*s.opts.Limits), wire.ScopeController: newConnectionQuota(*s.opts.Limits),
@@ -140,7 +146,7 @@ func New(o Options) *Server {
 	s.log = s.opts.Logger
 	s.traffic = newTraffic(s.opts.BudgetSize)
 	s.metrics = newMetrics()
-	s.opts.Handlers = append([]Handler{s.apiVersions()}, s.opts.Handlers...)
+	s.opts.Handlers = slices.Concat([]Handler{s.apiVersions()}, saslHandlers(), s.opts.Handlers)
 	s.handlersFor(wire.ScopeBroker)
 	s.handlersFor(wire.ScopeController)
 	return s
@@ -177,10 +183,14 @@ func (s *Server) Start() error {
 			s.listeners = nil
 			return &ListenError{Listener: l.Name, Address: l.Address, Err: err}
 		}
-		s.listeners = append(s.listeners, &listener{
-			name: l.Name, scope: l.Scope, protected: l.Protected, dedicated: l.Dedicated,
+		ln := &listener{
+			name: l.Name, scope: l.Scope, security: l.Security, dedicated: l.Dedicated,
 			handlers: s.handlersFor(l.Scope), l: nl,
-		})
+		}
+		if l.Security != nil {
+			ln.pending = newPendingConns(s.opts)
+		}
+		s.listeners = append(s.listeners, ln)
 	}
 	for _, ln := range s.listeners {
 		s.accepting.Go(func() { s.accept(ln) })

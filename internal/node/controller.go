@@ -83,7 +83,10 @@ func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
 		if n.config.String("cluster.id") == "" {
 			return errors.New("a quorum of several voters requires a cluster ID: set cluster.id to the same value on each, for example cluster.id=my-cluster")
 		}
-		return quorum.MarkForming(n.fs, dir)
+		if err := quorum.MarkForming(n.fs, dir); err != nil || len(n.bootstrap.Credentials) == 0 {
+			return err
+		}
+		return quorum.WriteBootstrap(quorum.FormatOptions{FS: n.fs, Dir: dir, Bootstrap: n.bootstrap.Records()})
 	}
 	if n.joinsDynamicQuorum() {
 		if n.config.String("cluster.id") == "" {
@@ -110,7 +113,7 @@ func (n *Node) joinsDynamicQuorum() bool {
 func (n *Node) writeNoVoter(dir string, id kafka.UUID) error {
 	return quorum.FormatNoVoter(quorum.FormatOptions{
 		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
-		Bootstrap: metadata.BootstrapRecords(n.newLevel),
+		Bootstrap: n.bootstrap.Records(),
 	})
 }
 
@@ -149,7 +152,7 @@ func (n *Node) awaitQuorum(ctx context.Context) error {
 func (n *Node) writeQuorum(dir string, id kafka.UUID, voters []quorum.Voter) error {
 	return quorum.Format(quorum.FormatOptions{
 		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
-		Voters: voters, Bootstrap: metadata.BootstrapRecords(n.newLevel),
+		Voters: voters, Bootstrap: n.bootstrap.Records(),
 	})
 }
 
@@ -185,6 +188,9 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	}
 	ids, err := n.staticVoters()
 	if err != nil {
+		return err
+	}
+	if n.bootstrap, err = quorum.ReadBootstrap(n.fs, dir); err != nil {
 		return err
 	}
 	n.logger.Info("forming the quorum", "cluster", n.plan.ClusterID, "node", n.id,
@@ -283,7 +289,7 @@ func (n *Node) startQuorum(ctx context.Context) error {
 	n.image.Store(new(host.Committed))
 	n.controllerAPI.Open(host, server.ControllerNode{
 		ID: n.id, Config: n.config, OwnBroker: n.ownBroker(), Logger: n.logger, LogLevel: n.opts.LogLevel,
-		Dial: n.opts.Dial, Reach: n.peers.Reach,
+		Dial: n.opts.Dial, Reach: n.peers.Reach, CheckSecurity: n.checkSecurityChange,
 	})
 	if alone {
 		if err := host.WaitActive(ctx); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -101,6 +102,8 @@ type FormatOptions struct {
 	MetadataVersion metadata.Level // of a new cluster; must be the latest if there are several voters
 	IgnoreFormatted bool           // succeed if directories are already formatted or unusable
 	Standalone      bool           // make this controller the only initial voter of a dynamic quorum (KIP-853)
+	// ScramCredentials are the first users of a new cluster; see authn.ParseScramCredential. Only controllers store them.
+	ScramCredentials []string
 }
 
 // ErrFormatOptions is wrapped by errors for FormatOptions that contradict the node's settings.
@@ -112,7 +115,18 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 	opts := Options{}.withDefaults()
 	n := &Node{
 		config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")),
-		readiness: telemetry.NewReadiness(), newLevel: o.MetadataVersion, standalone: o.Standalone,
+		readiness: telemetry.NewReadiness(), standalone: o.Standalone,
+		bootstrap: quorum.Bootstrap{Level: o.MetadataVersion},
+	}
+	for _, text := range o.ScramCredentials {
+		credential, err := authn.ParseScramCredential(text)
+		if err == nil && o.MetadataVersion < metadata.LevelScram {
+			err = fmt.Errorf("SCRAM needs metadata.version %d", metadata.LevelScram)
+		}
+		if err != nil {
+			return nil, "", fmt.Errorf("%w: --add-scram: %w", ErrFormatOptions, err)
+		}
+		n.bootstrap.Credentials = append(n.bootstrap.Credentials, credential)
 	}
 	if o.Standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
 		return nil, "",

@@ -43,9 +43,11 @@ func (n *Node) listenHTTP() error {
 	metrics := telemetry.NewRegistry()
 	metrics.Register(n.server.Collect)
 	metrics.Register(n.collect)
+	metrics.Register(n.collectCertificates)
 	pages := telemetry.Handler(metrics, n.readiness)
+	pages.Handle("/debug/pprof/", n.forAdministrators(telemetry.Profiles()))
 	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
-	endpoint, err := telemetry.Start(n.opts.Listen, addr, pages)
+	endpoint, err := telemetry.Start(n.listenHTTPSocket, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
 		// Kafka configurations for several nodes on one machine do not set http.listen, and must still start.
 		n.logger.Warn("no metrics or health checks: the default address is in use; set http.listen", "address", addr)

@@ -41,8 +41,8 @@ type Node struct {
 	plan             *directoryPlan
 	takeover         *takeover // nil unless Apache Kafka last used the directories
 	incarnation      kafka.UUID
-	standalone       bool           // see FormatOptions.Standalone
-	newLevel         metadata.Level // metadata.version of a newly formatted cluster
+	standalone       bool             // see FormatOptions.Standalone
+	bootstrap        quorum.Bootstrap // of a newly formatted cluster
 	server           *network.Server
 	controllerAPI    *server.ControllerAPI
 	peers            *quorum.PeerTransport // nil without the controller role
@@ -67,6 +67,10 @@ type Node struct {
 	acls       aclSources
 	denials    atomic.Int64
 
+	security         listenerSecurity
+	serving          chan struct{} // closed when the broker starts to serve clients
+	checkingPassword chan struct{} // a lock, held while an HTTP client's password is verified
+
 	http      *telemetry.Endpoint
 	readiness *telemetry.Readiness
 	running   atomic.Bool // set once all components are assigned
@@ -82,7 +86,8 @@ func Start(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Opti
 	opts = opts.withDefaults()
 	n := &Node{
 		config: c, fs: opts.FS, opts: opts, id: int32(c.Int("node.id")),
-		incarnation: kafka.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
+		incarnation: kafka.NewUUID(rand.Reader), failed: make(chan error, 1),
+		bootstrap: quorum.Bootstrap{Level: metadata.LevelLatest},
 	}
 	n.ledger = ledger.New(n.id, n.incarnation.String())
 	n.logger = n.ledger.Logger(logger)
@@ -96,14 +101,14 @@ func Start(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Opti
 func (n *Node) start(ctx context.Context) (err error) {
 	c := n.config
 	n.joined = make(chan struct{})
-	if err := checkSecurityProtocols(c); err != nil {
-		return err
-	}
-	n.dialers = newDialers(n.opts.Dial)
+	n.serving, n.checkingPassword = make(chan struct{}), make(chan struct{}, 1)
 	if err := n.configureAuthorizer(); err != nil {
 		return err
 	}
 	if err := n.planDirectories(); err != nil {
+		return err
+	}
+	if err := n.loadSecurity(); err != nil {
 		return err
 	}
 	if n.takeover, err = n.checkTakeover(ctx); err != nil {
@@ -163,6 +168,9 @@ func (n *Node) listen() error {
 		ReceiveBuffer: n.config.Values().SocketBuffer("socket.receive.buffer.bytes"),
 		SendBuffer:    n.config.Values().SocketBuffer("socket.send.buffer.bytes"),
 		Listen:        n.opts.Listen,
+
+		AuthenticationTimeout:     n.config.Duration("connection.authentication.timeout.ms"),
+		FailedAuthenticationDelay: n.config.Duration("connection.failed.authentication.delay.ms"),
 	}
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()
@@ -207,9 +215,8 @@ func (n *Node) listen() error {
 }
 
 func (n *Node) listener(l config.Listener, scope wire.Scope) network.Listener {
-	protocol, err := n.config.SecurityProtocol(l.Name)
 	return network.Listener{
-		Name: l.Name, Address: l.Address(), Scope: scope, Protected: err == nil && protocol != config.Plaintext,
+		Name: l.Name, Address: l.Address(), Scope: scope, Security: n.secured(l.Name),
 		Dedicated: l.Name == n.config.InterBrokerListener() && len(n.config.ClientListeners()) > 1,
 	}
 }
@@ -337,10 +344,15 @@ func (n *Node) Ready(ctx context.Context) error {
 	if err := n.broker.Ready(ctx); err != nil {
 		return err
 	}
+	for _, l := range n.security.listeners {
+		n.reloadListener(l) // dynamic settings must apply before the first request is served
+	}
+	close(n.serving)
 	n.brokerAPI.Open(server.Node{
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas,
 		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
 		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
+		CheckSecurity: n.checkSecurityChange,
 	})
 	if n.config.Bool("ledger.topic.enable") {
 		n.startLedgerWriter()

@@ -27,7 +27,7 @@ type machine struct {
 	node       *node
 	log        *slog.Logger
 	image      atomic.Pointer[metadata.Image] // newest committed image, for readers
-	level      metadata.Level                 // metadata.version of a new cluster
+	bootstrap  Bootstrap                      // of a new cluster
 
 	replayed int64
 	// active is set on a leader that has applied all entries of earlier terms. The following fields are valid only
@@ -53,8 +53,8 @@ type waiter struct {
 	err     error
 }
 
-func newMachine(c *controller.Controller, n *node, level metadata.Level, logger *slog.Logger) *machine {
-	m := &machine{controller: c, node: n, level: level, log: logger}
+func newMachine(c *controller.Controller, n *node, bootstrap Bootstrap, logger *slog.Logger) *machine {
+	m := &machine{controller: c, node: n, bootstrap: bootstrap, log: logger}
 	m.publish()
 	return m
 }
@@ -242,7 +242,8 @@ func (m *machine) activate(now time.Time) (bool, error) {
 	}
 	m.active, m.term = true, m.node.term
 	m.log.Info("became the active controller", "epoch", m.term, "offset", m.replayed)
-	err := m.proposeResult(m.controller.Activate(controller.At{Now: now, Next: m.replayed}, m.level), now)
+	at := controller.At{Now: now, Next: m.replayed}
+	err := m.proposeResult(m.controller.Activate(at, m.bootstrap.Level, m.bootstrap.Credentials...), now)
 	m.begun = m.lastIndex
 	return true, err
 }

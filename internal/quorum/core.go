@@ -113,11 +113,11 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 		}
 	}
 	o.Controller.KRaftVersion = c.kraftVersion
-	level, err := readBootstrap(o.FS, o.Dir)
+	bootstrap, err := ReadBootstrap(o.FS, o.Dir)
 	if err != nil {
 		return nil, err
 	}
-	c.machine = newMachine(controller.New(o.Controller), n, level, o.Logger)
+	c.machine = newMachine(controller.New(o.Controller), n, bootstrap, o.Logger)
 	if err := c.machine.load(o.FS, dir, store.state.snapshot); err != nil {
 		return nil, err
 	}

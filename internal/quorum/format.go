@@ -50,6 +50,15 @@ func FormatNoVoter(o FormatOptions) error {
 }
 
 func format(o FormatOptions, st state) error {
+	if err := WriteBootstrap(o); err != nil {
+		return err
+	}
+	return writeState(o.FS, partitionDir(o.Dir), &st)
+}
+
+// WriteBootstrap is the first step of Format. It stores the bootstrap records of a voter that does not know the other
+// voters yet.
+func WriteBootstrap(o FormatOptions) error {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -84,10 +93,7 @@ func format(o FormatOptions, st state) error {
 	if err != nil {
 		return err
 	}
-	if err := vfs.WriteFileAtomic(o.FS, filepath.Join(o.Dir, bootstrapName), checkpoint); err != nil {
-		return err
-	}
-	return writeState(o.FS, dir, &st)
+	return vfs.WriteFileAtomic(o.FS, filepath.Join(o.Dir, bootstrapName), checkpoint)
 }
 
 // bootstrapLevel returns the metadata.version in the bootstrap records, or an error if there is none.
@@ -100,9 +106,19 @@ func bootstrapLevel(records []metadata.Record) (metadata.Level, error) {
 	return 0, errors.New("bootstrap records do not specify metadata.version")
 }
 
-// readBootstrap returns the bootstrap metadata.version from the 0-0 checkpoint, falling back to bootstrap.checkpoint
-// and then to the latest level.
-func readBootstrap(fsys vfs.FS, dir string) (metadata.Level, error) {
+// Bootstrap is the initial state of a cluster. The first active controller applies its own.
+type Bootstrap struct {
+	Level       metadata.Level
+	Credentials []metadata.Record // SCRAM credentials (KIP-900)
+}
+
+// Records returns the content of a bootstrap checkpoint.
+func (b Bootstrap) Records() []metadata.Record {
+	return append(metadata.BootstrapRecords(b.Level), b.Credentials...)
+}
+
+// ReadBootstrap reads the 0-0 checkpoint, falling back to bootstrap.checkpoint and then to the latest level.
+func ReadBootstrap(fsys vfs.FS, dir string) (Bootstrap, error) {
 	for _, name := range []string{
 		filepath.Join(partitionDir(dir), SnapshotID{}.file()), filepath.Join(dir, bootstrapName),
 	} {
@@ -116,11 +132,15 @@ func readBootstrap(fsys vfs.FS, dir string) (metadata.Level, error) {
 			continue
 		}
 		if err != nil {
-			return 0, err
+			return Bootstrap{}, err
 		}
-		return bootstrapLevel(records)
+		level, err := bootstrapLevel(records)
+		return Bootstrap{level, slices.DeleteFunc(records, func(rec metadata.Record) bool {
+			_, credential := rec.(*metadata.UserScramCredentialRecord)
+			return !credential
+		})}, err
 	}
-	return metadata.LevelLatest, nil
+	return Bootstrap{Level: metadata.LevelLatest}, nil
 }
 
 // initialState returns the state of a newly formatted voter. The first batch gets raft index 2, which forces an empty

@@ -34,8 +34,6 @@ type KafkaLog struct {
 	VoterSet     []Voter
 	// Torn describes a torn write after EndOffset, or is empty.
 	Torn string
-	// Prepared counts the bootstrap records other than feature levels.
-	Prepared int
 	// Returned is set if Stele used the directory before Kafka last did.
 	Returned bool
 }
@@ -194,18 +192,10 @@ func (k *kafkaReader) exists(name string) bool {
 	return err == nil
 }
 
-// format reads the bootstrap checkpoint. It applies the control records and only counts the data records.
+// format reads the bootstrap checkpoint. It applies only the control records.
 func (k *kafkaReader) format() error {
-	name := filepath.Join(k.Dir, SnapshotID{}.file())
-	prepared := 0
-	err := k.file(name, func(rec metadata.Record) error {
-		if _, ok := rec.(*metadata.FeatureLevelRecord); !ok {
-			prepared++
-		}
-		return nil
-	})
-	k.bootstrap, k.Prepared = true, prepared
-	return err
+	k.bootstrap = true
+	return k.file(filepath.Join(k.Dir, SnapshotID{}.file()), func(metadata.Record) error { return nil })
 }
 
 // snapshot loads a snapshot as the initial image.
@@ -410,11 +400,6 @@ func (k *KafkaLog) Problems(self Identity) []string {
 				fmt.Sprintf("the quorum knows this node under the directory id %s, meta.properties says %s: this is not the disk that voted",
 					v.VoterDirectoryID, self.DirectoryID))
 		}
-	}
-	if k.Prepared > 0 && k.EndOffset == 0 {
-		found = append(found,
-			fmt.Sprintf("the cluster was formatted and never started, and %d records other than feature levels (SCRAM credentials) are still in its bootstrap checkpoint: start Apache Kafka once, or format it again",
-				k.Prepared))
 	}
 	if k.EndOffset > 0 && k.Image.MetadataVersion() == 0 {
 		found = append(

@@ -339,11 +339,11 @@ func TestM039_observer_from_nothing(t *testing.T) {
 	}
 	waitFor(t, h, func(s *Status) bool { return len(s.snapshots) > 0 })
 	want := h.Committed()
-	m := newMachine(newTestController(fs), nil, 0, quiet)
+	m := newMachine(newTestController(fs), nil, Bootstrap{}, quiet)
 	for epoch, loaded := int32(0), false; !loaded || m.replayed <= want.Offset(); {
 		p := fetchOne(t, h, fetchRequest(17, 1, m.replayed, epoch))
 		if p.SnapshotID.EndOffset >= 0 { // also when the log's start has moved past us meanwhile
-			m = newMachine(newTestController(fs), nil, 0, quiet)
+			m = newMachine(newTestController(fs), nil, Bootstrap{}, quiet)
 			err := m.load(fs, testDir, position{EndOffset: p.SnapshotID.EndOffset, Term: uint64(p.SnapshotID.Epoch)})
 			if errors.Is(err, iofs.ErrNotExist) {
 				continue // replaced by a newer snapshot

@@ -30,7 +30,7 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 		t.Fatal(list, err)
 	}
 	id := list[0]
-	m := newMachine(newTestController(fs), nil, 0, quiet)
+	m := newMachine(newTestController(fs), nil, Bootstrap{}, quiet)
 	for len(raw) >= record.HeaderSize && m.replayed < id.EndOffset {
 		size := record.Batch(raw).Length()
 		if size < record.HeaderSize || size > len(raw) {
@@ -80,7 +80,8 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 		t.Fatal(err)
 	}
 	sameImage(t, ours, snapshot)
-	level, err := readBootstrap(fs, filepath.Dir(kafkaLog))
+	bootstrap, err := ReadBootstrap(fs, filepath.Dir(kafkaLog))
+	level := bootstrap.Level
 	if err != nil || level != metadata.LevelLatest {
 		t.Errorf("Kafka's bootstrap checkpoint says level %d, %v", level, err)
 	}

@@ -349,8 +349,4 @@ func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 	if k, err := InspectKafka(forming, metaDir, 1); k != nil || err != nil {
 		t.Errorf("a quorum that forms here is taken for Kafka's: %+v %v", k, err)
 	}
-	k.Prepared = 2
-	if found := k.Problems(kafkaIdentity()); len(found) != 1 || !strings.Contains(found[0], "2 records") {
-		t.Errorf("%q", found)
-	}
 }

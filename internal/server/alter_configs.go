@@ -213,7 +213,8 @@ func (a *brokerAPI) preprocessResource(
 				return err
 			}
 		}
-		return configView{a.image(), a.Config, nodeLoggers{id: a.ID}}.checkBrokerChange(resource.name, ops, r.Key)
+		view := configView{a.image(), a.Config, nodeLoggers{id: a.ID}}
+		return view.checkBrokerChange(resource.name, ops, r.Key, a.CheckSecurity)
 	case kmsg.ConfigResourceTypeBrokerLogger:
 		if !authorizeCluster(r, security.AlterConfigs) {
 			return kerr.ClusterAuthorizationFailed
@@ -254,10 +255,14 @@ func (a *brokerAPI) namesThisBroker(name string) error {
 	return nil
 }
 
+// SecurityCheck returns an error if the node's listeners cannot be loaded with proposed settings, in which the named TLS
+// and SASL settings differ from the stored ones.
+type SecurityCheck func(proposed config.Layers, changed []string) error
+
 // checkBrokerChange validates a change to the dynamic settings of one broker, or of all if broker is "". key is the
 // API: AlterConfigs replaces all stored values. The node that receives the request from the client validates it,
 // because a forwarding Kafka broker supports other settings than Stele.
-func (v configView) checkBrokerChange(broker string, ops []configOp, key int16) error {
+func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, check SecurityCheck) error {
 	stored := v.image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: broker})
 	after := map[string]string{}
 	if key == int16(kmsg.IncrementalAlterConfigs) {
@@ -307,6 +312,20 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16) 
 	if err := proposed.CheckDynamicRules(); err != nil {
 		return describe(kerr.InvalidRequest, "%v", err)
 	}
+	var changed []string
+	for name, value := range after {
+		if d, _ := config.LookupBroker(name); d != nil && d.IsListenerSecurity() && d.Support.Level == config.Effective {
+			if old, ok := stored[name]; !ok || old != value {
+				changed = append(changed, name)
+			}
+		}
+	}
+	// A controller cannot check the files of another node, which keeps its previous settings if they are unusable.
+	if len(changed) > 0 && broker == strconv.Itoa(int(v.loggers.id)) {
+		if err := check(proposed, changed); err != nil {
+			return describe(kerr.InvalidRequest, "%v", err)
+		}
+	}
 	return nil
 }
 
@@ -351,6 +370,8 @@ func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
 	case def.Scope == config.PerBroker && clusterWide:
 		return nil, describe(kerr.InvalidRequest,
 			"Cannot update these configs at default cluster level, broker id must be specified: %s", name)
+	case def.IsListenerSecurity() && config.ListenerOf(name) == "":
+		return nil, describe(kerr.InvalidRequest, "Cannot update %s: %s", name, config.NeedsListenerPrefix)
 	}
 	return def, nil
 }

@@ -45,7 +45,8 @@ type ControllerNode struct {
 	LogLevel  *slog.LevelVar // see Node
 	Dial      wire.DialFunc  // probes broker listeners; nil uses TCP
 	// Reach verifies that a prospective voter is running. If it is nil, AddRaftVoter always fails.
-	Reach func(context.Context, quorum.Voter) error
+	Reach         func(context.Context, quorum.Voter) error
+	CheckSecurity SecurityCheck
 }
 
 // NewControllerAPI returns a ControllerAPI whose requests wait until Open is called.

@@ -48,7 +48,7 @@ func (a *ControllerAPI) checkDirectChange(r *network.Request, result *alteredCon
 	err := checkOps(ops)
 	if err == nil {
 		view := configView{a.host.Committed(), a.node.Config, nodeLoggers{id: a.node.ID}}
-		err = view.checkBrokerChange(result.ResourceName, ops, r.Key)
+		err = view.checkBrokerChange(result.ResourceName, ops, r.Key, a.node.CheckSecurity)
 	}
 	if err != nil {
 		result.ErrorCode, result.ErrorMessage = codeAndMessage(err)

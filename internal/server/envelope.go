@@ -28,7 +28,7 @@ func (a *ControllerAPI) envelope(r *network.Request) (kmsg.Response, error) {
 }
 
 func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest, tags *kmsg.Tags) ([]byte, error) {
-	principal, ok := decodePrincipal(req.RequestPrincipal)
+	principal, token, ok := decodePrincipal(req.RequestPrincipal)
 	if !ok {
 		return nil, kerr.PrincipalDeserializationFailure
 	}
@@ -43,6 +43,7 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}
+	inner.DelegationToken = token
 	response, err := a.forwardable[inner.Key](a, inner)
 	if errors.Is(err, errUnknownElement) {
 		return nil, kerr.UnsupportedVersion // makes the broker close the client's connection
@@ -64,11 +65,11 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 }
 
 // decodePrincipal reads DefaultPrincipalData, version 0.
-func decodePrincipal(data []byte) (security.Principal, bool) {
+func decodePrincipal(data []byte) (principal security.Principal, token, ok bool) {
 	reader := kbin.Reader{Src: data}
 	version := reader.Int16()
-	principal := security.Principal{Type: reader.CompactString(), Name: reader.CompactString()}
-	reader.Bool()
+	principal = security.Principal{Type: reader.CompactString(), Name: reader.CompactString()}
+	token = reader.Bool()
 	kmsg.SkipTags(&reader)
-	return principal, reader.Complete() == nil && version == 0
+	return principal, token, reader.Complete() == nil && version == 0
 }

@@ -56,7 +56,8 @@ func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, erro
 	before := a.image()
 	response, err := a.Broker.Forward(ctx, broker.Forwarded{
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
-		OnDenials: func(field []byte) { auditForwardedDenials(r, field) },
+		DelegationToken: r.DelegationToken,
+		OnDenials:       func(field []byte) { auditForwardedDenials(r, field) },
 	})
 	if err == nil {
 		recordForwardedChanges(r, before, response)

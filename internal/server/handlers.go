@@ -33,6 +33,8 @@ type Node struct {
 	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
 	Now       func() time.Time // nil: time.Now
 
+	CheckSecurity SecurityCheck
+
 	SessionMemory int // bytes; max.incremental.fetch.session.cache.bytes
 }
 

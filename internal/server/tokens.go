@@ -12,10 +12,13 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Delegation tokens (KIP-48, KIP-900) are stored in the metadata log. Their APIs require an authenticated listener.
+// Delegation tokens (KIP-48, KIP-900) are stored in the metadata log. Their APIs require an authenticated client.
 
-// allowsTokens reports whether the request's connection may use the delegation token APIs.
-func allowsTokens(r *network.Request) bool { return r.Protected() }
+// allowsTokens reports whether the request's client may use the delegation token APIs. A token must not be able to
+// create or renew tokens, or it would never expire.
+func allowsTokens(r *network.Request) bool {
+	return r.Principal != security.Anonymous && !r.DelegationToken
+}
 
 // tokenOwner returns the requested token owner, which defaults to the client.
 func tokenOwner(r *network.Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {

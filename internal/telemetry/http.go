@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"log"
 	"net"
 	"net/http"
 	"net/http/pprof"
@@ -20,8 +22,8 @@ type Endpoint struct {
 	serving  sync.WaitGroup
 }
 
-// Handler returns a mux that serves /metrics (Prometheus text format), /livez (always 200), /readyz (200, or 503
-// listing the unmet conditions) and /debug/pprof.
+// Handler returns a mux that serves /metrics (Prometheus text format), /livez (always 200) and /readyz (200, or 503
+// listing the unmet conditions).
 func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metrics.Handler())
@@ -35,6 +37,13 @@ func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 		}
 		fmt.Fprintln(w, "ready")
 	})
+	return mux
+}
+
+// Profiles returns the handler of /debug/pprof/. Profiles cost CPU time and reveal the node's internals, so the caller
+// must restrict access.
+func Profiles() http.Handler {
+	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	// pprof.Cmdline is deliberately absent: --set arguments can contain secrets.
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
@@ -53,7 +62,11 @@ func Start(
 			address, err)
 	}
 	e := &Endpoint{
-		listener: l, server: &http.Server{Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute},
+		listener: l, server: &http.Server{
+			Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 32 << 10,
+			// Otherwise anyone could fill standard error with failed TLS handshakes.
+			ErrorLog: log.New(io.Discard, "", 0),
+		},
 	}
 	e.serving.Go(func() {
 		// Serve returns after Stop or a permanent accept error. The node keeps running without the endpoint.

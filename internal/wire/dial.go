@@ -9,8 +9,10 @@ import (
 	"io"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl"
 )
 
 // DialFunc opens a network connection; (*net.Dialer).DialContext is one.
@@ -20,6 +22,9 @@ type DialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 type DialOptions struct {
 	// Broker, unless nil, identifies this end as a broker of the cluster.
 	Broker *BrokerIdentity
+
+	// SASL, unless nil, returns the mechanism for each authentication and re-authentication.
+	SASL func() sasl.Mechanism
 
 	ClientID        string // sent with every request; "" is sent as null
 	SoftwareName    string // default "stele"
@@ -31,6 +36,9 @@ type DialOptions struct {
 // SetSocketBuffers sets SO_RCVBUF and SO_SNDBUF, in bytes. A size of 0 leaves that buffer unchanged. The sizes are
 // hints that the kernel caps, so a failure is not an error.
 func SetSocketBuffers(c net.Conn, receive, send int) {
+	if secured, ok := c.(interface{ NetConn() net.Conn }); ok {
+		c = secured.NetConn()
+	}
 	socket, ok := c.(interface {
 		SetReadBuffer(bytes int) error
 		SetWriteBuffer(bytes int) error
@@ -70,11 +78,13 @@ func (e *UnsupportedVersionError) Error() string {
 type Conn struct {
 	opts     DialOptions
 	conn     net.Conn
+	address  string // as dialed
 	versions map[int16][2]int16
 	features *kmsg.ApiVersionsResponse
 
-	writing sync.Mutex // serializes writes; acquired before mu
-	mu      sync.Mutex // guards the fields below; not held during reads or writes
+	writing chan struct{} // a lock that serializes writes; acquired before mu
+	renewAt time.Time     // when the SASL session must be renewed, or zero; guarded by writing
+	mu      sync.Mutex    // guards the fields below; not held during reads or writes
 	nextID  int32
 	waiting []*call // in-flight requests, in send order
 	err     error
@@ -91,7 +101,7 @@ type call struct {
 	response chan []byte // receives the response body; closed on failure
 }
 
-// Dial connects and negotiates API versions. ctx bounds only these steps, not the life of the connection.
+// Dial connects, negotiates API versions and authenticates. ctx bounds only these steps, not the life of the connection.
 func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) (*Conn, error) {
 	if opts.SoftwareName == "" {
 		opts.SoftwareName = "stele"
@@ -107,11 +117,20 @@ func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) 
 		return nil, err
 	}
 	SetSocketBuffers(nc, opts.ReceiveBuffer, 0)
-	c := &Conn{opts: opts, conn: nc, dead: make(chan struct{}), done: make(chan struct{})}
+	c := &Conn{
+		opts: opts, conn: nc, address: address,
+		writing: make(chan struct{}, 1), dead: make(chan struct{}), done: make(chan struct{}),
+	}
 	go c.read()
 	if err := c.negotiate(ctx); err != nil {
 		c.Close()
 		return nil, fmt.Errorf("API version negotiation with %s failed: %w", address, err)
+	}
+	if opts.SASL != nil {
+		if err := c.authenticate(ctx); err != nil { // no other goroutine can write yet
+			c.Close()
+			return nil, err
+		}
 	}
 	return c, nil
 }
@@ -239,10 +258,18 @@ func (c *Conn) pick(req kmsg.Request, want int16) (int16, error) {
 
 // roundTrip sends req at its current version and returns the response body.
 func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, recvBuf *[]byte) ([]byte, error) {
-	call := &call{key: req.Key(), flex: req.IsFlexible(), recvBuf: recvBuf, response: make(chan []byte, 1)}
+	call := newCall(req, recvBuf)
 	if err := c.send(ctx, call, req); err != nil {
 		return nil, err
 	}
+	return c.await(ctx, call)
+}
+
+func newCall(req kmsg.Request, recvBuf *[]byte) *call {
+	return &call{key: req.Key(), flex: req.IsFlexible(), recvBuf: recvBuf, response: make(chan []byte, 1)}
+}
+
+func (c *Conn) await(ctx context.Context, call *call) ([]byte, error) {
 	select {
 	case body, ok := <-call.response:
 		if !ok {
@@ -258,12 +285,26 @@ func (c *Conn) send(ctx context.Context, call *call, req kmsg.Request) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	select {
+	case c.writing <- struct{}{}:
+		defer func() { <-c.writing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if !c.renewAt.IsZero() && time.Now().After(c.renewAt) {
+		if err := c.authenticate(ctx); err != nil {
+			return c.fail(err) // the peer accepts nothing else in the middle of an exchange
+		}
+	}
+	return c.write(ctx, call, req)
+}
+
+// write sends a request. The caller holds c.writing.
+func (c *Conn) write(ctx context.Context, call *call, req kmsg.Request) error {
 	var client *string
 	if c.opts.ClientID != "" {
 		client = &c.opts.ClientID
 	}
-	c.writing.Lock()
-	defer c.writing.Unlock()
 	if err := c.enqueue(call); err != nil {
 		return err
 	}

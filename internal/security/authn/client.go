@@ -10,6 +10,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	krbclient "github.com/jcmturner/gokrb5/v8/client"
 	"github.com/jcmturner/gokrb5/v8/credentials"
@@ -29,8 +30,9 @@ type Client struct {
 	// Warnings describe parts of the settings that have no effect.
 	Warnings []string
 
-	tls      *tlsMaterial
-	kerberos *krbclient.Client
+	tls           *tlsMaterial
+	kerberos      *krbclient.Client
+	usingKerberos sync.Mutex
 }
 
 // NewClient loads the credentials that a Kafka client's properties describe: security.protocol, sasl.mechanism, ssl.*
@@ -183,8 +185,21 @@ func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error 
 				"configure a keytab", path, err)
 		}
 	}
-	c.SASL = saslkerberos.Auth{Client: c.kerberos, Service: service}.AsMechanism()
+	c.SASL = &lockedMechanism{saslkerberos.Auth{Client: c.kerberos, Service: service}.AsMechanism(), &c.usingKerberos}
 	return nil
+}
+
+// lockedMechanism serializes the use of a Kerberos client, whose login and Destroy are not safe for concurrent use.
+type lockedMechanism struct {
+	sasl.Mechanism
+	mu *sync.Mutex
+}
+
+func (m *lockedMechanism) Authenticate(ctx context.Context, host string) (_ sasl.Session, _ []byte, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	defer recoverInvalid(&err)
+	return m.Mechanism.Authenticate(ctx, host)
 }
 
 func (l *loader) ticketCache(path string) (cache *credentials.CCache, err error) {
@@ -220,6 +235,8 @@ func (c *Client) Dialer(dial DialFunc) DialFunc {
 // Close stops the renewal of Kerberos tickets. Open connections are not affected.
 func (c *Client) Close() {
 	if c != nil && c.kerberos != nil {
+		c.usingKerberos.Lock()
+		defer c.usingKerberos.Unlock()
 		c.kerberos.Destroy()
 	}
 }

@@ -43,11 +43,12 @@ type Listener struct {
 
 // loaded is an immutable configuration, and the inputs from which it was built.
 type loaded struct {
-	server   *Server // nil unless ListenerOptions.Accept
-	client   *Client // nil unless ListenerOptions.Connect
-	tls      *tlsMaterial
-	keys     *keySet
-	warnings []string
+	server       *Server // nil unless ListenerOptions.Accept
+	client       *Client // nil unless ListenerOptions.Connect
+	tls          *tlsMaterial
+	keys         *keySet
+	warnings     []string
+	certificates []Certificate
 
 	files   map[string][]byte
 	dynamic map[string]string
@@ -92,6 +93,7 @@ func (l *Listener) load(settings config.Layers, previous *loaded) (next *loaded,
 		if next.tls, err = ld.tls(v); err != nil {
 			return nil, err
 		}
+		next.certificates = next.tls.certificates()
 		if previous.tls != nil {
 			if err := next.tls.checkReplacement(previous.tls, v, l.o.Connect); err != nil {
 				return nil, err
@@ -266,11 +268,9 @@ type Certificate struct {
 
 // Certificates returns the listener's own chain and the trusted certificates at which it ends. Other trusted
 // certificates are omitted, because bundles contain expired ones that nothing uses.
-func (l *Listener) Certificates() (found []Certificate) {
-	m := l.current.Load().tls
-	if m == nil {
-		return nil
-	}
+func (l *Listener) Certificates() []Certificate { return l.current.Load().certificates }
+
+func (m *tlsMaterial) certificates() (found []Certificate) {
 	add := func(store string, c *x509.Certificate) {
 		subject := subjectName(c)
 		at := slices.IndexFunc(found, func(f Certificate) bool { return f.Store == store && f.Subject == subject })

@@ -1,0 +1,161 @@
+package network
+
+import (
+	"container/list"
+	"errors"
+	"sync"
+	"time"
+)
+
+const (
+	// A connection that has not authenticated may send pendingAllowance bytes, and more while its listener's
+	// connections stay within sharedPendingBytes above their allowances. Large tokens and Kerberos tickets need that.
+	pendingAllowance   = 24 << 10
+	sharedPendingBytes = 8 << 20
+	// pendingMemory is an upper estimate of the bytes that such a connection takes, with its goroutine and TLS state.
+	pendingMemory = 64 << 10
+	// evictAfter is how long a connection is safe from eviction. Until then, further connections wait in the kernel's
+	// backlog, so that a burst of honest clients is slowed down and not failed.
+	evictAfter = 500 * time.Millisecond
+)
+
+var (
+	errEvicted      = errors.New("the client was slow to authenticate while other connections were waiting")
+	errPendingBytes = errors.New("the client sent too much data before authentication while others were doing the same")
+)
+
+// pendingConns bounds the connections of one listener that have not authenticated yet. When they are too many, the
+// oldest one of the address with the most is evicted, so a client that stalls handshakes hurts mostly itself.
+type pendingConns struct {
+	limit    int
+	released chan struct{} // signalled when count decreases
+
+	mu     sync.Mutex
+	byIP   map[string]*list.List // of *pendingConn, oldest first
+	count  int
+	shared int // bytes above the allowances
+}
+
+// pendingConn is the entry of a connection in pendingConns.
+type pendingConn struct {
+	owner   *pendingConns
+	conn    *conn
+	ip      string
+	since   time.Time
+	element *list.Element // nil after release
+	bytes   int           // received so far
+}
+
+func newPendingConns(o Options) *pendingConns {
+	limit := min(max(int(o.BudgetSize/pendingMemory), 64), 1024, max(o.MaxSockets/2, 1))
+	return &pendingConns{limit: limit, released: make(chan struct{}, 1), byIP: map[string]*list.List{}}
+}
+
+// awaitSlot returns when a connection can be added, or stop is closed.
+func (p *pendingConns) awaitSlot(stop <-chan struct{}) {
+	for {
+		p.mu.Lock()
+		full := p.count >= p.limit
+		p.mu.Unlock()
+		if !full {
+			return
+		}
+		evicted, wait := p.evict()
+		if evicted != nil {
+			return
+		}
+		select {
+		case <-p.released:
+		case <-time.After(wait):
+		case <-stop:
+			return
+		}
+	}
+}
+
+// evict closes and returns a stalled connection. If there is none, it returns the time until there may be one.
+func (p *pendingConns) evict() (evicted *conn, wait time.Duration) {
+	var victim *pendingConn
+	most := 0
+	p.mu.Lock()
+	for _, conns := range p.byIP {
+		oldest := conns.Front().Value.(*pendingConn)
+		if conns.Len() > most || conns.Len() == most && oldest.since.Before(victim.since) {
+			victim, most = oldest, conns.Len()
+		}
+	}
+	p.mu.Unlock()
+	if victim == nil {
+		return nil, 0
+	}
+	if wait := evictAfter - time.Since(victim.since); wait > 0 || !victim.release() {
+		return nil, wait
+	}
+	victim.conn.kill(errEvicted)
+	return victim.conn, 0
+}
+
+func (p *pendingConns) add(c *conn, ip string) *pendingConn {
+	entry := &pendingConn{owner: p, conn: c, ip: ip, since: time.Now()}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.byIP[ip] == nil {
+		p.byIP[ip] = list.New()
+	}
+	entry.element = p.byIP[ip].PushBack(entry)
+	p.count++
+	return entry
+}
+
+// charge counts n bytes that the connection has received.
+func (e *pendingConn) charge(n int) error {
+	p := e.owner
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e.element == nil {
+		return errEvicted
+	}
+	above := max(0, e.bytes+n-pendingAllowance) - max(0, e.bytes-pendingAllowance)
+	if p.shared+above > sharedPendingBytes {
+		return errPendingBytes
+	}
+	e.bytes, p.shared = e.bytes+n, p.shared+above
+	return nil
+}
+
+// release removes the entry, and reports whether it was still present.
+func (e *pendingConn) release() bool {
+	p := e.owner
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e.element == nil {
+		return false
+	}
+	conns := p.byIP[e.ip]
+	if conns.Remove(e.element); conns.Len() == 0 {
+		delete(p.byIP, e.ip)
+	}
+	e.element = nil
+	p.count--
+	p.shared -= max(0, e.bytes-pendingAllowance)
+	select {
+	case p.released <- struct{}{}:
+	default:
+	}
+	return true
+}
+
+// evictStalled closes a connection that holds a place under max.connections without authenticating, and waits until the
+// place is free. It reports whether there was one.
+func (s *Server) evictStalled(scope *listener) bool {
+	for _, ln := range s.listeners {
+		if ln.pending == nil || ln.scope != scope.scope {
+			continue
+		}
+		if evicted, _ := ln.pending.evict(); evicted != nil {
+			<-evicted.forgotten
+			return true
+		}
+	}
+	return false
+}
