@@ -146,7 +146,7 @@ func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
 	for _, section := range []string{
 		sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess,
-		sectionReplicated, sectionPauses, sectionCluster, sectionGroups,
+		sectionReplicated, sectionPauses, sectionCluster, sectionGroups, sectionQuota,
 	} {
 		var rows []rowReport
 		var columns []figure

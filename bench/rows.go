@@ -50,6 +50,7 @@ const (
 	sectionCompact    = "Compaction: the broker on one core"
 	sectionTools      = "Kafka's own tools, on the same two cores as the broker"
 	sectionLatency    = "End-to-end latency, ms"
+	sectionQuota      = "Client quotas: 4 franz-go clients share 2 MB/s in each direction, measured after the initial burst"
 	sectionProcess    = "Startup and memory"
 	sectionReplicated = "Replicated produce: three nodes and their clients on all cores, three replicas, acks=all"
 	sectionPauses     = "Produce latency at 1,000 records/s with three replicas, ms"
@@ -173,6 +174,9 @@ func allRows(every bool) []row {
 			load:    load{partitions: 1, record: 1 << 10, conns: 1, acks: -1, rate: rate},
 			targets: targets{cpuAtMost: 0.6, p99AtMost: 0.5}, measure: (*bench).latencyRow})
 	}
+
+	rows = append(rows, row{name: "a quota holds within 10%", section: sectionQuota, fixture: free,
+		load: with(func(l *load) { l.conns = 4 }), measure: (*bench).quotaRow})
 
 	tool := func(name string, l load, quick bool, measure func(*bench, []server, *row) ([]figure, error)) {
 		rows = append(rows, row{name: name + " " + l.String(), section: sectionTools, fixture: free, quick: quick,

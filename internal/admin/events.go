@@ -111,8 +111,8 @@ func (r *EventReader) unavailable(source string, err error) {
 	}
 }
 
-// merge sorts and deduplicates events. It attributes an out-of-range fetch to a group if the client has joined exactly
-// one.
+// merge sorts and deduplicates events. It attributes an out-of-range fetch or a throttle to a group if the client has
+// joined exactly one.
 func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
 	slices.SortStableFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	var fresh []*ledger.Event
@@ -130,7 +130,7 @@ func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
 		}
 	}
 	for _, e := range fresh {
-		if e.Kind == ledger.OutOfRange {
+		if e.Kind == ledger.OutOfRange || e.Kind == ledger.Throttle {
 			e.Group = r.groupOf[e.Actor]
 		}
 	}

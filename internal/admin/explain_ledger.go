@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/display"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // Remark is a past incident that the group's current offsets do not show.
@@ -73,6 +74,7 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 	}
 	x.remarkOnMembers()
 	x.remarkOnDisks()
+	x.remarkOnThrottles(events, clients)
 	x.Remarks = slices.DeleteFunc(x.Remarks, func(r Remark) bool { return r.Time.Before(since) })
 	slices.SortStableFunc(x.Remarks, func(a, b Remark) int { return a.Time.Compare(b.Time) })
 }
@@ -156,6 +158,17 @@ func (x *Explanation) remarkOnMembers() {
 			x.addRemark(e, trouble.advice, "%s %s and dropped out of the group, last %s: %s",
 				display.Plural(len(left), "member"), trouble.what, e.Actor, e.Cause)
 		}
+	}
+}
+
+// remarkOnThrottles reports the last time that a quota slowed down a member.
+func (x *Explanation) remarkOnThrottles(events []*ledger.Event, clients map[string]bool) {
+	if e := lastEvent(events, func(e *ledger.Event) bool {
+		return e.Kind == ledger.Throttle && clients[e.Actor] &&
+			ledger.Decode[ledger.ThrottleInfo](e).Quota != quota.Produce.String()
+	}); e != nil {
+		x.addRemark(e, "if the group falls behind, raise the quota with stele quota set",
+			"broker %d throttled %s: %s", e.Node, e.Actor, e.Cause)
 	}
 }
 

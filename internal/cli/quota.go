@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,7 +37,7 @@ func newQuota(e *env) *cobra.Command {
 		Short: "Show and change the quotas of users, client ids and addresses",
 		Long: `Show and change the quotas of users, client ids and addresses.
 
-This version stores quotas but does not enforce them.`,
+Each broker enforces a quota on its own. "stele events --kind throttle" shows who was throttled.`,
 		Example: `  stele quota set --user ann producer_byte_rate=1048576
   stele quota list`,
 		Args: cobra.NoArgs,
@@ -113,9 +112,7 @@ func newQuotaSet(e *env) *cobra.Command {
 		Long: `Set or remove the quotas of an entity.
 
 Users and client ids: producer_byte_rate, consumer_byte_rate (bytes per second), request_percentage,
-controller_mutation_rate. Addresses: connection_creation_rate (per second).
-
-This version stores quotas but does not enforce them.`,
+controller_mutation_rate. Addresses: connection_creation_rate (per second).`,
 		Example: `  stele quota set --user ann producer_byte_rate=1048576 consumer_byte_rate=2097152
   stele quota set --user ann --client-id import request_percentage=50
   stele quota set --user '' --delete producer_byte_rate
@@ -175,6 +172,5 @@ func (e *env) setQuotas(
 		e.printLine("the change of %s is valid; nothing was changed (--dry-run)", text)
 		return nil
 	}
-	fmt.Fprintln(e.err, "note: quotas are stored but not enforced in this version")
 	return e.done("changed", text)
 }

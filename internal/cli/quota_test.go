@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-// Quotas can be set, listed by entity, validated and removed. Setting one warns that it is not enforced.
+// Quotas can be set, listed by entity, validated and removed.
 func TestQuotas(t *testing.T) {
 	t.Parallel()
 	ok(t, "", "quota", "set", "--user", "q-ann", "producer_byte_rate=1048576", "request_percentage=12.5")
@@ -36,10 +36,7 @@ func TestQuotas(t *testing.T) {
 			t.Errorf("%+v", view)
 		}
 	}
-	if r := run(t, "", "quota", "set", "--user", "q-bob", "producer_byte_rate=5"); r.status != 0 ||
-		!strings.Contains(r.err, "not enforced") {
-		t.Errorf("%+v", r)
-	}
+	ok(t, "", "quota", "set", "--user", "q-bob", "producer_byte_rate=5")
 	fails(t, 1, []string{"quota", "set", "--user", "q-ann", "speed=5"}, "quotas of user=q-ann",
 		"Invalid configuration key speed")
 	fails(t, 2, []string{"quota", "set", "--user", "q-ann", "producer_byte_rate"}, "QUOTA=NUMBER")

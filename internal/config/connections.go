@@ -6,12 +6,15 @@ import (
 	"strings"
 )
 
-// ConnectionLimits bound the number of open connections. A limit of 0 admits none.
+// ConnectionLimits bound the number of open connections, where 0 admits none, and the rate of new ones.
 type ConnectionLimits struct {
 	Total      int            // max.connections
 	PerIP      int            // max.connections.per.ip
 	ByIP       map[string]int // max.connections.per.ip.overrides, by canonical IP address
 	ByListener map[string]int // listener.name.NAME.max.connections, by upper-case listener name (KIP-402)
+
+	Rate           int            // max.connection.creation.rate; math.MaxInt32 or more for no limit
+	RateByListener map[string]int // the same setting with a listener prefix (KIP-612)
 }
 
 // ConnectionLimits returns the effective connection limits.
@@ -19,14 +22,19 @@ func (l Layers) ConnectionLimits() ConnectionLimits {
 	values := l.EffectiveBroker()
 	limits := ConnectionLimits{
 		Total: values.Int("max.connections"), PerIP: values.Int("max.connections.per.ip"), ByListener: map[string]int{},
+		Rate: values.Int("max.connection.creation.rate"), RateByListener: map[string]int{},
 	}
 	limits.ByIP, _ = parseAddressLimits(values.String("max.connections.per.ip.overrides"))
 	listeners, _ := ParseListeners(values.String("listeners"))
 	for _, listener := range listeners {
 		for _, name := range []string{listener.Name, strings.ToLower(listener.Name)} {
-			text, _ := l.lookup(listenerPrefix + name + ".max.connections")
-			if n, err := strconv.Atoi(strings.TrimSpace(text)); err == nil && n >= 0 {
-				limits.ByListener[listener.Name] = n
+			for setting, into := range map[string]map[string]int{
+				"max.connections": limits.ByListener, "max.connection.creation.rate": limits.RateByListener,
+			} {
+				text, _ := l.lookup(listenerPrefix + name + "." + setting)
+				if n, err := strconv.Atoi(strings.TrimSpace(text)); err == nil && n >= 0 {
+					into[listener.Name] = n
+				}
 			}
 		}
 	}

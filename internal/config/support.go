@@ -91,7 +91,7 @@ func LookupBroker(name string) (*Def, bool) {
 	}
 	d := *base
 	d.Name = name
-	if d.Support.Level == Effective && setting != "max.connections" {
+	if d.Support.Level == Effective && setting != "max.connections" && setting != "max.connection.creation.rate" {
 		d.Support = unsupported(setting + " cannot be set per listener")
 	}
 	return &d, true

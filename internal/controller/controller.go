@@ -49,8 +49,8 @@ type Controller struct {
 	active    bool
 	contacts  map[int32]*contact
 	schedules schedules
-	// buckets holds the controller mutation quotas, keyed by mutationQuota's bucket name.
-	buckets map[string]*quota.Bucket
+	// mutations measures the usage of controller_mutation_rate.
+	mutations *quota.Meters
 }
 
 // At is a request's context: the current time and the offset of the next record.
@@ -90,7 +90,7 @@ func New(opt Options) *Controller {
 	}
 	img := metadata.EmptyImage()
 	return &Controller{
-		opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, buckets: map[string]*quota.Bucket{},
+		opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, mutations: newMutationMeters(opt.Static),
 	}
 }
 

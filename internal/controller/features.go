@@ -6,7 +6,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quota"
 )
 
 // UpgradeType values of UpdateFeatures.
@@ -217,6 +216,6 @@ func (c *Controller) Activate(at At, level metadata.Level) Result {
 // Deactivate discards soft state and uncommitted changes after leadership is lost.
 func (c *Controller) Deactivate() {
 	c.active = false
-	c.contacts, c.buckets = map[int32]*contact{}, map[string]*quota.Bucket{}
+	c.contacts, c.mutations = map[int32]*contact{}, newMutationMeters(c.opt.Static)
 	c.Revert()
 }

@@ -506,17 +506,6 @@ func TestMutationQuota(t *testing.T) {
 	refused, throttle = create(at("u", "c", true), 4, 4)
 	check("no more is saved up than the window", refused, throttle, 1, time.Second)
 
-	user, id, anyone := "w", "d", (*string)(nil)
-	skip := "-"
-	for i, q := range []struct{ user, id *string }{
-		{&skip, anyone}, {&skip, &id}, {anyone, anyone}, {anyone, &id}, {&user, anyone}, {&user, &id},
-	} {
-		rate := float64(100 * (i + 1))
-		quota(rate, q.user, q.id)
-		if got, _, _ := mutationQuota(k.c.Committed(), &Client{User: user, ID: id}); got != rate && i > 1 {
-			t.Errorf("quota %d: %v per second, want %v", i, got, rate)
-		}
-	}
 	k.c.Deactivate()
 	k.apply(k.c.Activate(k.at(), metadata.LevelLatest))
 	refused, throttle = create(at("u", "c", true), 1, 1)

@@ -86,7 +86,7 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 		}
 		return true
 	}
-	if e.Kind == OutOfRange { // the only kind that can repeat without a state change
+	if e.Kind == OutOfRange || e.Kind == Throttle { // the kinds that can repeat without a state change
 		r.repeats[about] = nil
 	}
 	r.kept++

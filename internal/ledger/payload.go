@@ -163,6 +163,17 @@ func (OffsetRemovedInfo) describe(Reason) (Kind, Cost, string) {
 	return OffsetRemoved, Cost{}, "committed offset removed"
 }
 
+// ThrottleInfo describes a client that exceeded a quota. A rejected connection has no user and no throttle time.
+type ThrottleInfo struct {
+	Quota      string `detail:"quota"` // such as producer_byte_rate
+	User       string `detail:"user,omit"`
+	ThrottleMs int64  `detail:"throttleMs,omit"`
+}
+
+func (ThrottleInfo) describe(Reason) (Kind, Cost, string) {
+	return Throttle, Cost{}, "client throttled"
+}
+
 // ConfigInfo describes the change of one setting. Was and Value must be nil for a secret.
 type ConfigInfo struct {
 	Resource  string  `detail:"resource,omit"` // empty for a topic or group

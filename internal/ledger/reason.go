@@ -92,6 +92,9 @@ const (
 	LogUncleanable   Reason = "log-uncleanable"
 )
 
+// QuotaExceeded is the reason of Throttle.
+const QuotaExceeded Reason = "quota-exceeded"
+
 // descriptions has the text of each reason that needs one. It is the message of an event whose type has no message of
 // its own, and otherwise the default cause.
 var descriptions = map[Reason]string{

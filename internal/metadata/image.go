@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // Image is the immutable cluster metadata at one offset of the metadata log. It is built from persistent maps, so a
@@ -20,6 +21,7 @@ type Image struct {
 	topicNames  Map[kafka.UUID, string]
 	configs     Map[ConfigResource, Map[string, string]]
 	quotas      Map[string, *ClientQuota]
+	quotaLimits Map[quota.Entity, quota.Limits] // quotas again, in the form that requests look up
 	// nextProducerID is -1 until the first block is allocated.
 	nextProducerID int64
 	acls           Map[kafka.UUID, *AccessControlEntryRecord]
@@ -41,6 +43,7 @@ func EmptyImage() *Image {
 		topicNames:     newMap[kafka.UUID, string](kafka.UUID.Compare),
 		configs:        newMap[ConfigResource, Map[string, string]](ConfigResource.compare),
 		quotas:         newOrderedMap[string, *ClientQuota](),
+		quotaLimits:    newMap[quota.Entity, quota.Limits](compareQuotaEntities),
 		nextProducerID: -1,
 		acls:           newMap[kafka.UUID, *AccessControlEntryRecord](kafka.UUID.Compare),
 		scram:          newMap[ScramKey, *UserScramCredentialRecord](ScramKey.compare),

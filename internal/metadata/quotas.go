@@ -1,8 +1,12 @@
 package metadata
 
 import (
+	"cmp"
+	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // ClientQuota holds the immutable quotas of one entity.
@@ -70,6 +74,55 @@ func (d *Delta) replayQuota(r *ClientQuotaRecord) {
 	} else {
 		i.quotas = i.quotas.Set(key, &changed)
 	}
+	i.indexQuota(&changed)
+}
+
+// QuotaLimits returns the quotas that are set on an entity, without allocating. It implements quota.Rules.
+func (i *Image) QuotaLimits(entity quota.Entity) quota.Limits {
+	limits, _ := i.quotaLimits.Get(entity)
+	return limits
+}
+
+// indexQuota updates quotaLimits after a change to q.
+func (i *Image) indexQuota(q *ClientQuota) {
+	var entity quota.Entity
+	for _, e := range q.Entity {
+		component := quota.Component{Match: quota.Default}
+		if e.EntityName != nil {
+			component = quota.Component{Match: quota.Exact, Name: *e.EntityName}
+		}
+		switch e.EntityType {
+		case "user":
+			entity.User = component
+		case "client-id":
+			entity.ClientID = component
+		case "ip":
+			if addr, err := netip.ParseAddr(component.Name); err == nil {
+				component.Name = addr.Unmap().WithZone("").String()
+			}
+			entity.IP = component
+		default:
+			return
+		}
+	}
+	var limits quota.Limits
+	for kind := range quota.Kinds {
+		limits[kind], _ = q.values.Get(kind.String())
+	}
+	if q.values.Len() == 0 {
+		i.quotaLimits = i.quotaLimits.Delete(entity)
+	} else {
+		i.quotaLimits = i.quotaLimits.Set(entity, limits)
+	}
+}
+
+func compareQuotaEntities(a, b quota.Entity) int {
+	shape := func(e *quota.Entity) quota.Match { return e.User.Match<<4 | e.ClientID.Match<<2 | e.IP.Match }
+	if order := cmp.Compare(shape(&a), shape(&b)); order != 0 {
+		return order
+	}
+	return cmp.Or(strings.Compare(a.User.Name, b.User.Name), strings.Compare(a.ClientID.Name, b.ClientID.Name),
+		strings.Compare(a.IP.Name, b.IP.Name))
 }
 
 func (i *Image) quotaRecords(yield func(Record) bool) bool {

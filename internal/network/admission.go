@@ -119,7 +119,7 @@ func (r *Request) Hold(n int64, longPoll bool) error {
 	}
 	r.admitted.shrink(n + int64(r.Size))
 	r.handling = r.budgets.handling.grant(n)
-	if err := r.handling.take(c.ctx, n, c.checkPeer); err != nil {
+	if err := r.take(r.handling, n); err != nil {
 		return err
 	}
 	if longPoll {

@@ -64,6 +64,8 @@ type conn struct {
 	handling context.Context // cancelled with ctx, or at shutdown
 	drain    context.CancelCauseFunc
 
+	throttle connThrottle
+
 	queue chan *Request
 	out   []byte // responses buffered by the reader
 
@@ -138,6 +140,9 @@ func (c *conn) read() error {
 			return err
 		}
 		if err := c.await(key == wire.KeyProduce); err != nil {
+			return err
+		}
+		if err := c.awaitQuota(key, size); err != nil {
 			return err
 		}
 		r, err := c.receive(key, size)

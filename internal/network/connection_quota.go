@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -18,6 +19,7 @@ type connectionQuota struct {
 	total      int
 	byIP       map[string]int
 	byListener map[string]int
+	created    quota.Bucket // for max.connection.creation.rate
 }
 
 func newConnectionQuota(limits config.ConnectionLimits) *connectionQuota {

@@ -59,6 +59,8 @@ type Request struct {
 	resp Response
 	ran  bool // Handle has been called already
 
+	usage usage
+
 	ctx    context.Context // set only for a preemptible long poll
 	cancel context.CancelFunc
 
@@ -70,7 +72,11 @@ type Request struct {
 }
 
 // Context ends when the client disconnects, the server shuts down, or the request is preempted.
+//
+// A handler needs it only to wait, and waiting is not request time (KIP-124). The call therefore stops the request's
+// clock. A handler that does significant work after the wait calls StartClock.
 func (r *Request) Context() context.Context {
+	r.stopClock()
 	if r.ctx != nil {
 		return r.ctx
 	}
@@ -274,6 +280,8 @@ func (c *conn) run(r *Request) (resp Response) {
 			resp = CloseConnection(errPanicked)
 		}
 	}()
+	r.StartClock()
+	defer r.charge()
 	return c.ln.handlers[r.Key].Handle(r)
 }
 

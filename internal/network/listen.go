@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -55,6 +56,7 @@ type listener struct {
 	dedicated bool
 	handlers  handlers
 	l         net.Listener
+	created   quota.Bucket // for its max.connection.creation.rate; guarded by Server.mu
 }
 
 // accept accepts connections until the listener is closed.
@@ -77,7 +79,9 @@ func (s *Server) accept(ln *listener) {
 			continue
 		}
 		pause = 0
-		s.admit(ln, nc)
+		if s.paceConnection(ln, nc) {
+			s.admit(ln, nc)
+		}
 	}
 }
 

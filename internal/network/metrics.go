@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -23,6 +24,8 @@ type Stats struct {
 type metrics struct {
 	panics atomic.Uint64
 	apis   [128]telemetry.Durations // indexed by API key
+
+	acceptDelayMillis atomic.Uint64
 
 	mu                 sync.Mutex // guards the maps; events are rare
 	accepted, rejected map[string]uint64
@@ -94,6 +97,15 @@ var (
 	metricSoftware = catalog.Counter("stele_client_software_total",
 		"Connections by client software name and version (KIP-511); unknown if the client sent none.",
 		"kafka.server:type=socket-server-metrics connections by clientSoftwareName, clientSoftwareVersion")
+	metricThrottles = catalog.Counter("stele_quota_throttled_requests_total",
+		"Requests that exceeded a client quota, by quota. Events of kind throttle name the clients.", "")
+	metricThrottleTime = catalog.Counter("stele_quota_throttle_seconds_total",
+		"Throttle time imposed on connections, by quota.", "kafka.server:type=Produce|Fetch|Request throttle-time")
+	metricMeters = catalog.Gauge("stele_quota_meters",
+		"Users, client ids and addresses whose quota usage is tracked; at most 65,536.", "")
+	metricAcceptDelay = catalog.Counter("stele_connection_accept_delay_seconds_total",
+		"Time for which listeners paused because of max.connection.creation.rate.",
+		"kafka.server:type=socket-server-metrics connection-accept-throttle-time")
 )
 
 // Metrics returns the metrics that Collect may emit.
@@ -105,6 +117,12 @@ func (s *Server) Collect(sink telemetry.Sink) {
 	sink.Value(metricConnections, float64(st.Connections))
 	sink.Value(metricMemory, float64(st.RequestMemory))
 	sink.Value(metricPanics, float64(st.Panics))
+	sink.Value(metricMeters, float64(s.quota.meters.Len()))
+	sink.Value(metricAcceptDelay, float64(s.metrics.acceptDelayMillis.Load())/1000)
+	for _, kind := range []quota.Kind{quota.Produce, quota.Fetch, quota.Request} {
+		sink.Value(metricThrottles, float64(s.quota.throttles[kind].count.Load()), "quota", kind.String())
+		sink.Value(metricThrottleTime, float64(s.quota.throttles[kind].millis.Load())/1000, "quota", kind.String())
+	}
 	for listener, n := range st.Accepted {
 		sink.Value(metricAccepted, float64(n), "listener", listener)
 	}

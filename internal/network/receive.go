@@ -203,6 +203,8 @@ func (c *conn) decodeFrame(r *Request) error {
 		return err
 	}
 	r.Version, r.CorrelationID, r.ClientID = h.Version, h.CorrelationID, h.ClientID
+	r.meter()
+	defer r.stopClock()
 	if !c.ln.handlers.supports(r.Key, r.Version) {
 		return nil
 	}

@@ -80,6 +80,7 @@ func appendResponse(b []byte, r *Request, msg kmsg.Response) []byte {
 	if r.Key != wire.KeyApiVersions {
 		msg.SetVersion(r.Version)
 	}
+	r.setThrottle(msg)
 	return wire.AppendFrame(b, func(b []byte) []byte {
 		return msg.AppendTo(wire.AppendResponseHeader(b, r.Key, r.CorrelationID, msg.IsFlexible()))
 	})

@@ -25,6 +25,7 @@ func boundResponse(h Handler) Handler {
 			case <-r.Context().Done():
 				return CloseConnection(context.Cause(r.Context()))
 			}
+			r.StartClock()
 			r.builders, r.responseSize = builders, 0
 			resp := handle(r)
 			if r.responseSize == 0 && resp.msg != nil {
@@ -95,7 +96,7 @@ func (r *Request) AwaitSending(n int64) error {
 		return nil
 	}
 	r.sending, r.reserved = r.budgets.sending.grant(n), n
-	return r.sending.take(r.conn.ctx, n, r.conn.checkPeer)
+	return r.take(r.sending, n)
 }
 
 // ReuseOrAwaitSending is AwaitSending, except that a response that fits in the request's handling memory is sent under

@@ -45,6 +45,7 @@ type Options struct {
 	// connections.max.idle.ms; default 10 minutes, negative for no limit
 	MaxIdle time.Duration
 	Limits  *config.ConnectionLimits // static connection limits; nil for none
+	Quotas  QuotaOptions
 	// connections that the file descriptor limit allows; 0 for no limit
 	MaxSockets                int
 	ReceiveBuffer, SendBuffer int           // socket.{receive,send}.buffer.bytes; 0: sized by the kernel
@@ -68,7 +69,7 @@ func (o Options) withDefaults() Options {
 	if o.MaxIdle < 0 {
 		o.MaxIdle = math.MaxInt64
 	}
-	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt})
+	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt, Rate: math.MaxInt})
 	setDefault(&o.MaxSockets, math.MaxInt)
 	setDefault(&o.WriteTimeout, 30*time.Second)
 	setDefault(&o.MaxInFlight, 64)
@@ -114,6 +115,7 @@ type Server struct {
 	traffic traffic
 	metrics *metrics
 	lines   quota.LogLimiter
+	quota   *clientQuotas
 
 	nextConn  atomic.Uint64
 	listeners []*listener
@@ -140,6 +142,7 @@ func New(o Options) *Server {
 	s.log = s.opts.Logger
 	s.traffic = newTraffic(s.opts.BudgetSize)
 	s.metrics = newMetrics()
+	s.quota = newClientQuotas(o.Quotas)
 	s.opts.Handlers = append([]Handler{s.apiVersions()}, s.opts.Handlers...)
 	s.handlersFor(wire.ScopeBroker)
 	s.handlersFor(wire.ScopeController)

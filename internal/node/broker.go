@@ -261,6 +261,7 @@ func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
 	}
 	n.warnOfTooFewReplicas(image)
 	n.reconfigure(image, delta)
+	n.resolveQuotaHosts(image, delta)
 	n.replicas.Apply(image, delta)
 	n.groups.Apply(n.id, n.replicas, image, delta)
 	n.txns.Apply(n.id, n.replicas, image, delta)

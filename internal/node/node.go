@@ -58,6 +58,7 @@ type Node struct {
 	ledger           *ledger.Ledger
 	stopLedgerWriter func() // flushes and stops the event writer; nil if none runs
 	closers          []func()
+	quotaHosts       quotaHosts
 	// image supplies the finalized features to ApiVersions, which is served during startup. It is nil until a role has
 	// started.
 	image atomic.Pointer[func() *metadata.Image]
@@ -155,6 +156,7 @@ func (n *Node) listen() error {
 		ReceiveBuffer: n.config.Values().SocketBuffer("socket.receive.buffer.bytes"),
 		SendBuffer:    n.config.Values().SocketBuffer("socket.send.buffer.bytes"),
 		Listen:        n.opts.Listen,
+		Quotas:        n.quotaOptions(),
 	}
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()

@@ -1,5 +1,6 @@
-// Package quota provides the rate limiters of a node: Bucket for bytes and mutations, and LogLimiter for log messages.
-// Time is always an argument, so pure state machines can use them.
+// Package quota provides the rate limiters of a node: Bucket for any rate, LogLimiter for log messages, and for client
+// quotas ForClient, which finds the quota that applies, and Meters, which measures its usage. Time is always an
+// argument, so pure state machines can use them.
 package quota
 
 import (
@@ -38,6 +39,3 @@ func (b *Bucket) Tokens() float64 { return b.tokens }
 
 // Delay returns the time needed to repay the debt: 0 without debt, and saturate.MaxDuration at rate 0.
 func (b *Bucket) Delay() time.Duration { return saturate.Seconds(max(0, -b.tokens) / b.rate) }
-
-// LastRefill returns the latest time that was passed to Refill.
-func (b *Bucket) LastRefill() time.Time { return b.at }

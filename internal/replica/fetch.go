@@ -68,6 +68,7 @@ type FetchedPartition struct {
 // FetchResult is the result of a Fetch. The caller must release it after sending or discarding the records.
 type FetchResult struct {
 	Partitions []FetchedPartition
+	Waited     time.Duration // time spent waiting for records
 }
 
 // Release releases the log views, invalidating Records. It is idempotent.
@@ -137,14 +138,17 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 			return res
 		}
 		res.Release()
+		began := m.now()
 		select {
 		case <-woken:
 		case <-m.throttleTimer(res, watches):
 		case <-timer.C:
 			expired = true
 		case <-ctx.Done():
+			res.Waited += m.now().Sub(began)
 			return res
 		}
+		res.Waited += m.now().Sub(began)
 	}
 }
 

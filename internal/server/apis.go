@@ -5,7 +5,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -194,7 +193,8 @@ func (row api) handler(
 			case <-r.Context().Done():
 				return network.CloseConnection(r.Context().Err())
 			}
-			if row.flags&clusterAction != 0 && !authorizeCluster(r, security.ClusterAction) {
+			r.StartClock()
+			if row.flags&clusterAction != 0 && !authorizeNode(r) {
 				return network.Reply(failedResponse(r.Msg, kerr.ClusterAuthorizationFailed))
 			}
 			return handle(r)

@@ -190,7 +190,7 @@ func faultMessage(fault *controller.Error) *string {
 // fetchMetadata serves the metadata log to observers.
 func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 	req := r.Fetch
-	if !authorizeCluster(r, security.ClusterAction) {
+	if !authorizeNode(r) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return network.Reply(resp)

@@ -43,11 +43,23 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
+	clusterDenied := req.ReplicaID >= 0 && !authorizeNode(r)
+	maxBytes, withinQuota := r.AdmitFetch()
+	req.MaxBytes = min(req.MaxBytes, maxBytes)
+	if !withinQuota && req.SessionEpoch == initialSessionEpoch {
+		req.SessionEpoch = finalSessionEpoch // a new session would need a response with every partition
+	}
 	if session, err := sessions.begin(req); err != nil {
 		resp.ErrorCode = sessionErrorCode(err)
+	} else if withinQuota {
+		release = a.fetch(r, req, resp, session, clusterDenied)
 	} else {
-		release = a.fetch(r, req, resp, session)
+		resp.SessionID = session.sessionID
 	}
+	if r.Metered() && withinQuota {
+		r.ChargeFetch(resp.Size())
+	}
+	resp.ThrottleMillis = r.Charge()
 	// The read results, about half of the cost, stay in memory until the response is sent.
 	if !r.TrySending(cost/2 + int64(resp.BufferSize())) {
 		resp.NoCopy = true
@@ -66,9 +78,9 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 
 // fetch fills resp. The segment files that it refers to stay valid until release is called.
 func (a *brokerAPI) fetch(
-	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext,
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, clusterDenied bool,
 ) (release func()) {
-	targets, rejected := a.admitFetch(r, req, session)
+	targets, rejected := a.admitFetch(r, req, session, clusterDenied)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
@@ -78,7 +90,10 @@ func (a *brokerAPI) fetch(
 	if len(rejected) > 0 {
 		query.MaxWait = 0 // return errors without waiting for other partitions
 	}
-	result := a.Replicas.Fetch(r.Context(), query)
+	ctx := r.Context()
+	r.StartClock()
+	result := a.Replicas.Fetch(ctx, query)
+	r.DiscountWait(result.Waited)
 	a.fetchResponse(r, req, resp, session, rejected, result)
 	return result.Release
 }
@@ -98,10 +113,9 @@ func sessionErrorCode(err error) int16 {
 // admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
 // by target index.
 func (a *brokerAPI) admitFetch(
-	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
+	r *network.Request, req *kmsg.FetchRequest, session *fetchContext, clusterDenied bool,
 ) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
-	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
 	rejected := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {

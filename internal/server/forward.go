@@ -25,6 +25,11 @@ func (a *brokerAPI) forward(r *network.Request) network.Response {
 	if err != nil {
 		return notForwarded(r, err)
 	}
+	if r.Charge() > 0 { // the response must be encoded again, with this broker's throttle time
+		if resp, err := decodeForwarded(r, response); err == nil {
+			return network.Reply(resp).Muting(mutationThrottle(r, response))
+		}
+	}
 	if err := r.AwaitSending(int64(len(response))); err != nil {
 		return network.CloseConnection(err)
 	}
@@ -33,6 +38,16 @@ func (a *brokerAPI) forward(r *network.Request) network.Response {
 	return network.ReplySegments(wire.Segments{
 		List: []wire.Segment{{Bytes: frame}}, Total: len(frame),
 	}, nil).Muting(mutationThrottle(r, response))
+}
+
+// decodeForwarded decodes the controller's response to r.
+func decodeForwarded(r *network.Request, response []byte) (kmsg.Response, error) {
+	_, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible())
+	if err != nil {
+		return nil, err
+	}
+	resp := r.Msg.ResponseKind()
+	return resp, resp.ReadFrom(body)
 }
 
 // mutationThrottle returns the throttle time of an encoded response to an API under the controller mutation quota. It

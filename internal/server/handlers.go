@@ -117,6 +117,15 @@ func authorizeCluster(r *network.Request, op security.Operation) bool {
 	return r.Authorize(op, security.TheCluster)
 }
 
+// authorizeNode authorizes a request that only nodes send to each other. An authorized one is exempt from quotas.
+func authorizeNode(r *network.Request) bool {
+	ok := authorizeCluster(r, security.ClusterAction)
+	if ok {
+		r.ExemptFromQuotas()
+	}
+	return ok
+}
+
 // leaderEndpoints collects the endpoints of the leaders named in a response, which saves the client a Metadata request
 // (KIP-951).
 type leaderEndpoints struct {

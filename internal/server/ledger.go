@@ -18,7 +18,6 @@ import (
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/wire"
 )
 
 // ledgerPage is the maximum number of events in one response.
@@ -78,9 +77,7 @@ func recordEvent(r *network.Request, entry ledger.Entry) {
 
 // recordForwardedChanges decodes the controller's response and passes it to recordChanges.
 func recordForwardedChanges(r *network.Request, before *metadata.Image, response []byte) {
-	resp := r.Msg.ResponseKind()
-	if _, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible()); err == nil &&
-		resp.ReadFrom(body) == nil {
+	if resp, err := decodeForwarded(r, response); err == nil {
 		recordChanges(r, before, resp)
 	}
 }

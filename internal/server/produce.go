@@ -49,6 +49,7 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 			}
 			appends.Partitions = nil
 		}
+		r.StartClock()
 		defer r.ShrinkHold(cost - int64(r.Size))
 	}
 	delayed := a.Replicas.Produce(appends)

@@ -6,7 +6,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -16,7 +15,7 @@ func QuorumPeer(serve func(context.Context, *wire.QuorumPeerRequest) *wire.Quoru
 	return network.Handler{Key: wire.KeyQuorumPeer, Scopes: wire.ScopeController, ControlPlane: true,
 		Handle: func(r *network.Request) network.Response {
 			req := r.Msg.(*wire.QuorumPeerRequest)
-			if !authorizeCluster(r, security.ClusterAction) {
+			if !authorizeNode(r) {
 				resp := req.ResponseKind().(*wire.QuorumPeerResponse)
 				resp.ErrorCode, resp.ErrorMessage =
 					kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description

@@ -104,7 +104,7 @@ func (a *brokerAPI) addPartitionsToTxn(
 ) *kmsg.AddPartitionsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsByBrokers {
-		if !authorizeCluster(r, security.ClusterAction) {
+		if !authorizeNode(r) {
 			resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 			return resp
 		}

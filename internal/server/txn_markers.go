@@ -30,7 +30,7 @@ func (a *brokerAPI) writeTxnMarkers(
 		write: func(markers []coordinator.Marker) [][]error { return a.Txn.AppendMarkers(r.Context(), markers) },
 		codes: map[markedPartition]int16{}, waiting: map[markedPartition]bool{},
 	}
-	allowed := authorizeCluster(r, security.Alter) || authorizeCluster(r, security.ClusterAction)
+	allowed := authorizeNode(r) || authorizeCluster(r, security.Alter)
 	for i := range req.Markers {
 		if allowed {
 			w.add(&req.Markers[i], a.checkMarker)

@@ -175,6 +175,20 @@ func (f *FetchResponse) BufferSize() int {
 	return n + inline
 }
 
+// Size returns an estimate of the encoded size in bytes, records included.
+func (f *FetchResponse) Size() int {
+	const header, topic, partition, aborted = 16, 18, 36, 17
+	n := header
+	for i := range f.Topics {
+		n += topic
+		for j := range f.Topics[i].Partitions {
+			p := &f.Topics[i].Partitions[j]
+			n += partition + aborted*len(p.AbortedTransactions) + p.Range.Length + len(p.RecordBatches)
+		}
+	}
+	return n
+}
+
 // fetchWriter encodes one response. It records splice points as offsets, because the buffer may be reallocated.
 type fetchWriter struct {
 	buf      *Buffer

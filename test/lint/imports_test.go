@@ -60,7 +60,7 @@ var layers = []layer{
 	{"quorum", "codec ledger controller metadata log record epoch wire vfs", 0},
 	{"coordinator", "ledger shard group txn replica replica/core metadata record", 0},
 	{"broker", "*", 0},
-	{"network", "wire security config telemetry", 0},
+	{"network", "wire security config telemetry ledger", 0},
 	{"server", "*", 0},
 	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn quorum", 0},
 	{"consumer", "record", 0},

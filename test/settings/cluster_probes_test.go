@@ -186,6 +186,10 @@ var controllerProbes = []probe{
 		advance(0.7)
 		return !c.nodes[1].Quorum().Status().Active && !c.nodes[2].Quorum().Status().Active
 	}},
+	{"quota.window.num=100", "", 1, allowsProduceBurst},
+	{"quota.window.size.seconds=10", "", 1, allowsProduceBurst},
+	{"max.connection.creation.rate=2", "", 1, pacesConnections},
+	{"listener.name.plaintext.max.connection.creation.rate=2", "", 1, pacesConnections},
 	{"controller.quota.window.num=100", "", 1, allowsMutationBurst},
 	{"controller.quota.window.size.seconds=10", "", 1, allowsMutationBurst},
 	{"metadata.log.dir=/raft", "", 1, traces("/raft/__cluster_metadata-0")},
@@ -302,10 +306,7 @@ func loseISR(c *cluster) {
 }
 
 func allowsMutationBurst(c *cluster) bool {
-	c.must(c.do(&kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{{
-		Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "client-id", Name: new("probe")}},
-		Ops:    []kmsg.AlterClientQuotasRequestEntryOp{{Key: "controller_mutation_rate", Value: 0.1}},
-	}}}))
+	c.setQuota("client-id=probe", "controller_mutation_rate", 0.1)
 	c.must(c.create("u", onNode1(5)...))
 	return c.create("v") == nil
 }
