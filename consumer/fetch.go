@@ -308,6 +308,9 @@ func (c *Consumer) handleFetch(f *fetcher, tags map[TopicPartition]fetchTag, res
 	} else {
 		s.epoch = 0
 	}
+	if resp.ThrottleMillis > 0 && len(resp.Topics) == 0 {
+		return // over its quota: the broker has not checked the positions (KIP-219)
+	}
 	pieces := c.parseFetch(tags, resp)
 	c.mu.Lock()
 	defer c.mu.Unlock()
