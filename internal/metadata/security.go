@@ -2,6 +2,8 @@ package metadata
 
 import (
 	"cmp"
+	"crypto/hmac"
+	"crypto/sha512"
 	"fmt"
 	"strings"
 
@@ -27,18 +29,29 @@ func (i *Image) ScramCredentials() Map[ScramKey, *UserScramCredentialRecord] { r
 // DelegationTokens returns the tokens by ID. The caller must not modify the records.
 func (i *Image) DelegationTokens() Map[string, *DelegationTokenRecord] { return i.tokens }
 
+// HMAC derives the token's password from delegation.token.secret.key (KIP-48). It is never stored.
+func (r *DelegationTokenRecord) HMAC(secret string) []byte {
+	mac := hmac.New(sha512.New, []byte(secret))
+	mac.Write([]byte(r.TokenID))
+	return mac.Sum(nil)
+}
+
 func (d *Delta) replaySecurity(rec Record) string {
 	i := &d.next
 	switch r := rec.(type) {
 	case *AccessControlEntryRecord:
 		d.ACLs = true
-		i.acls = i.acls.Set(r.ID, r)
+		if old, ok := i.acls.Get(r.ID); ok {
+			i.aclIndex = i.aclIndex.without(old)
+		}
+		i.acls, i.aclIndex = i.acls.Set(r.ID, r), i.aclIndex.With(r)
 	case *RemoveAccessControlEntryRecord:
-		if _, ok := i.acls.Get(r.ID); !ok {
+		old, ok := i.acls.Get(r.ID)
+		if !ok {
 			return fmt.Sprintf("no ACL has id %s", r.ID)
 		}
 		d.ACLs = true
-		i.acls = i.acls.Delete(r.ID)
+		i.acls, i.aclIndex = i.acls.Delete(r.ID), i.aclIndex.without(old)
 	case *UserScramCredentialRecord:
 		d.Scram = true
 		i.scram = i.scram.Set(ScramKey{r.Name, r.Mechanism}, r)

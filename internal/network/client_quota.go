@@ -200,7 +200,7 @@ func (r *Request) meter() {
 		return
 	}
 	// Brokers also use client APIs: ListOffsets for replication, for example.
-	if !r.FromBroker() || !r.Authorize(security.ClusterAction, security.TheCluster) {
+	if !r.FromBroker() || !r.Permits(security.ClusterAction, security.TheCluster) {
 		r.usage.rules = rules
 		r.StartClock()
 	}
@@ -325,16 +325,19 @@ func (r *Request) throttle(now time.Time, q *quota.Quota, delay time.Duration) {
 	quotas.throttles[q.Kind].millis.Add(uint64(ceilMillis(delay)))
 	if now.Sub(t.lastEvent) >= throttleEventInterval {
 		t.lastEvent = now
-		r.conn.srv.recordThrottle(now, q, ledger.Client(r.ClientID, r.ClientAddr.String()), r.Principal.Name, delay)
+		host := r.ClientAddr.String()
+		r.conn.srv.recordThrottle(now, q, ledger.Client(r.ClientID, host), ledger.ThrottleInfo{
+			Principal: r.Principal.String(), Host: host, ThrottleMs: int64(ceilMillis(delay)),
+		})
 	}
 }
 
-func (s *Server) recordThrottle(now time.Time, q *quota.Quota, actor, user string, delay time.Duration) {
+func (s *Server) recordThrottle(now time.Time, q *quota.Quota, actor string, info ledger.ThrottleInfo) {
 	if ok, _ := s.quota.events.Allow(now, throttleEventsPerSecond); ok {
+		info.Quota = q.Kind.String()
 		ledger.Record(s.log, ledger.Entry{
-			Reason: ledger.QuotaExceeded, Actor: actor,
+			Reason: ledger.QuotaExceeded, Actor: actor, Info: info,
 			Cause: fmt.Sprintf("it exceeded %v=%.12g of %v", q.Kind, q.Limit, q.Entity),
-			Info:  ledger.ThrottleInfo{Quota: q.Kind.String(), User: user, ThrottleMs: int64(ceilMillis(delay))},
 		})
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -61,6 +62,6 @@ func (s *Server) addressWithinQuota(now time.Time, ln *listener, nc net.Conn) bo
 	s.metrics.connectionRejected(q.Kind.String())
 	s.logConnection(slog.LevelDebug, "connection rejected", "listener", ln.name, "client", remote, "limit", q.Kind,
 		"value", q.Limit)
-	s.recordThrottle(now, &q, "client at "+ip, "", 0)
+	s.recordThrottle(now, &q, "client at "+ip, ledger.ThrottleInfo{Host: ip})
 	return false
 }

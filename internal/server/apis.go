@@ -194,6 +194,10 @@ func (row api) handler(
 				return network.CloseConnection(r.Context().Err())
 			}
 			r.StartClock()
+			// Only a standby controller can lack the ACLs here. Unlike a denial, this error makes the sender retry.
+			if row.flags&(forwardable|clusterAction) != 0 && !r.AuthorizerReady() {
+				return network.Reply(failedResponse(r.Msg, kerr.NotController))
+			}
 			if row.flags&clusterAction != 0 && !authorizeNode(r) {
 				return network.Reply(failedResponse(r.Msg, kerr.ClusterAuthorizationFailed))
 			}

@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -43,16 +42,16 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
-	clusterDenied := req.ReplicaID >= 0 && !authorizeNode(r)
+	follower := req.ReplicaID >= 0 && authorizeNode(r)
 	maxBytes, withinQuota := r.AdmitFetch()
 	req.MaxBytes = min(req.MaxBytes, maxBytes)
 	if !withinQuota && req.SessionEpoch == initialSessionEpoch {
 		req.SessionEpoch = finalSessionEpoch // a new session would need a response with every partition
 	}
-	if session, err := sessions.begin(req); err != nil {
+	if session, err := sessions.begin(req, fetcher{r.Principal, follower}); err != nil {
 		resp.ErrorCode = sessionErrorCode(err)
 	} else if withinQuota {
-		release = a.fetch(r, req, resp, session, clusterDenied)
+		release = a.fetch(r, req, resp, session)
 	} else {
 		resp.SessionID = session.sessionID
 	}
@@ -78,9 +77,9 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 
 // fetch fills resp. The segment files that it refers to stay valid until release is called.
 func (a *brokerAPI) fetch(
-	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, clusterDenied bool,
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext,
 ) (release func()) {
-	targets, rejected := a.admitFetch(r, req, session, clusterDenied)
+	targets, rejected := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
@@ -113,9 +112,10 @@ func sessionErrorCode(err error) int16 {
 // admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
 // by target index.
 func (a *brokerAPI) admitFetch(
-	r *network.Request, req *kmsg.FetchRequest, session *fetchContext, clusterDenied bool,
+	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
 ) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
+	clusterDenied := req.ReplicaID >= 0 && !session.follower
 	rejected := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {
@@ -133,7 +133,7 @@ func (a *brokerAPI) admitFetch(
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
 			rejected[i] = kerr.UnknownTopicID
-		case req.ReplicaID < 0 && !authorizeTopic(r, security.Read, name):
+		case req.ReplicaID < 0 && !authorizeConsume(r, name):
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
 			rejected[i] = kerr.UnsupportedCompressionType
