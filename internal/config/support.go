@@ -94,7 +94,8 @@ func LookupBroker(name string) (*Def, bool) {
 	}
 	d := *base
 	d.Name = name
-	if d.Support.Level == Effective && setting != "max.connections" && !base.IsListenerSecurity() {
+	if d.Support.Level == Effective && setting != "max.connections" && setting != "max.connection.creation.rate" &&
+		!base.IsListenerSecurity() {
 		d.Support = unsupported(setting + " cannot be set per listener")
 	}
 	return &d, true

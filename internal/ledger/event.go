@@ -44,6 +44,7 @@ const (
 	Token           Kind = "token"             // a delegation token was created, renewed or expired
 	Denied          Kind = "denied"            // a client was denied access or failed to authenticate
 	Security        Kind = "security"          // a node's certificates or credentials changed, expire or were rejected
+	Throttle        Kind = "throttle"          // a client exceeded a quota
 )
 
 // Kinds lists all kinds.
@@ -51,13 +52,13 @@ func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security,
+		Security, Throttle,
 	}
 }
 
 // Unprivileged reports whether a client without any ACL can cause events of this kind. They are limited per client and
 // are not written to [Topic], where they would push older events out of its retention.
-func (k Kind) Unprivileged() bool { return k == Denied || k == Token }
+func (k Kind) Unprivileged() bool { return k == Denied || k == Token || k == Throttle }
 
 // Event is a recorded event. [Topic] stores its JSON form, so fields may be added but never changed.
 type Event struct {

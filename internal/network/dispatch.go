@@ -62,6 +62,7 @@ type Request struct {
 	ran  bool // Handle has been called already
 
 	denials []Denial // audited so far; see Authorize
+	usage   usage
 
 	ctx    context.Context // set only for a preemptible long poll
 	cancel context.CancelFunc
@@ -74,7 +75,11 @@ type Request struct {
 }
 
 // Context ends when the client disconnects, the server shuts down, or the request is preempted.
+//
+// A handler needs it only to wait, and waiting is not request time (KIP-124). The call therefore stops the request's
+// clock. A handler that does significant work after the wait calls StartClock.
 func (r *Request) Context() context.Context {
+	r.stopClock()
 	if r.ctx != nil {
 		return r.ctx
 	}
@@ -261,6 +266,8 @@ func (c *conn) run(r *Request) (resp Response) {
 			resp = CloseConnection(errPanicked)
 		}
 	}()
+	r.StartClock()
+	defer r.charge()
 	return c.ln.handlers[r.Key].Handle(r)
 }
 

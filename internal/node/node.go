@@ -59,6 +59,7 @@ type Node struct {
 	ledger           *ledger.Ledger
 	stopLedgerWriter func() // flushes and stops the event writer; nil if none runs
 	closers          []func()
+	quotaHosts       quotaHosts
 	// image supplies the finalized features to ApiVersions, which is served during startup. It is nil until a role has
 	// started.
 	image atomic.Pointer[func() *metadata.Image]
@@ -171,6 +172,7 @@ func (n *Node) listen() error {
 
 		AuthenticationTimeout:     n.config.Duration("connection.authentication.timeout.ms"),
 		FailedAuthenticationDelay: n.config.Duration("connection.failed.authentication.delay.ms"),
+		Quotas:                    n.quotaOptions(),
 	}
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()

@@ -191,7 +191,7 @@ func faultMessage(fault *controller.Error) *string {
 // fetchMetadata serves the metadata log to observers.
 func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 	req := r.Fetch
-	if ready := r.AuthorizerReady(); !ready || !authorizeCluster(r, security.ClusterAction) {
+	if ready := r.AuthorizerReady(); !ready || !authorizeNode(r) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
 		if resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code; !ready {
 			resp.ErrorCode = kerr.NotController.Code
