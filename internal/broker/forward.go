@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // Forwarded is a client's request on its way to the active controller (KIP-590).
@@ -17,6 +19,10 @@ type Forwarded struct {
 	PrincipalType string
 	PrincipalName string
 	ClientAddress net.IP
+	// DelegationToken is set if the client authenticated with a token of the principal.
+	DelegationToken bool
+	// OnDenials, unless nil, receives the tagged field wire.TagDenials if the response has it.
+	OnDenials func(field []byte)
 }
 
 // ErrVersionUnknownToController means that the controller does not support a forwarded request's version. The client's
@@ -28,13 +34,18 @@ var ErrVersionUnknownToController = errors.New("the controller does not know thi
 func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	req := kmsg.NewPtrEnvelopeRequest()
 	req.RequestData = f.Request
-	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName)
+	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName, f.DelegationToken)
 	req.ClientHostAddress = rawAddress(f.ClientAddress)
 	resp, err := b.forwarding.Do(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	response := resp.(*kmsg.EnvelopeResponse)
+	response.UnknownTags.Each(func(tag uint32, field []byte) {
+		if tag == wire.TagDenials && f.OnDenials != nil {
+			f.OnDenials(field)
+		}
+	})
 	switch response.ErrorCode {
 	case 0:
 		return response.ResponseData, nil
@@ -45,13 +56,25 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	}
 }
 
+// CreateInternalTopic sends a request for one topic to the active controller with the broker's own principal, which
+// needs CREATE on the cluster. It retries like Forward.
+func (b *Broker) CreateInternalTopic(
+	ctx context.Context, req *kmsg.CreateTopicsRequest,
+) (*kmsg.CreateTopicsResponse, error) {
+	resp, err := b.forwarding.Do(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*kmsg.CreateTopicsResponse), nil
+}
+
 // encodePrincipal writes the DefaultPrincipalData message, version 0: int16
 // version, then flexible {type, name, token authenticated}.
-func encodePrincipal(kind, name string) []byte {
+func encodePrincipal(kind, name string, token bool) []byte {
 	data := kbin.AppendInt16(nil, 0)
 	data = kbin.AppendCompactString(data, kind)
 	data = kbin.AppendCompactString(data, name)
-	data = kbin.AppendBool(data, false)
+	data = kbin.AppendBool(data, token)
 	return kbin.AppendUvarint(data, 0)
 }
 

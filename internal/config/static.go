@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -21,6 +22,9 @@ func (b *Broker) Given(name string) (string, bool) {
 	return g.value, ok
 }
 
+// GivenNames returns the names of the explicit settings, sorted.
+func (b *Broker) GivenNames() []string { return slices.Sorted(maps.Keys(b.given)) }
+
 func (b *Broker) values() Values { return Layers{Static: b}.EffectiveBroker() }
 
 // Values returns the typed getters of this configuration.
@@ -29,20 +33,18 @@ func (b *Broker) Values() Values { return b.values() }
 // validate checks all explicit values and returns warnings for unknown or ignored settings.
 func (b *Broker) validate() ([]Warning, error) {
 	var warnings []Warning
-	names := make([]string, 0, len(b.given))
-	for name := range b.given {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range b.GivenNames() {
 		g := b.given[name]
 		if strings.HasPrefix(name, providerPrefix) {
 			continue
 		}
 		d, known := LookupBroker(name)
 		if !known {
-			warnings = append(warnings, Warning{g.source, name, "not a known setting; ignored"})
+			warnings = append(warnings, Warning{g.source, printableName(name), "not a known setting; ignored"})
 			continue
+		}
+		if listener, _, prefixed := splitListenerPrefix(name); prefixed && !b.mentionsListener(listener) {
+			warnings = append(warnings, Warning{g.source, name, "ignored: no listener has the name " + listener})
 		}
 		if err := d.Validate(g.value); err != nil {
 			return warnings, &SourceError{g.source, err}
@@ -98,6 +100,11 @@ func (b *Broker) crossCheck() error {
 		}
 	}
 	controllers := SplitList(trimmedUpper(b.String("controller.listener.names")))
+	if len(controllers) > 0 {
+		if _, err := b.SecurityProtocol(controllers[0]); err != nil {
+			return fault("listener.security.protocol.map", err.Error())
+		}
+	}
 	if slices.Contains(roles, "controller") {
 		if len(controllers) == 0 {
 			return fault("controller.listener.names",
@@ -124,6 +131,14 @@ func (b *Broker) crossCheck() error {
 			if l.Host != "" && l.Wildcard() {
 				return fault("advertised.listeners", "must not advertise the unspecified address "+l.Host)
 			}
+		}
+	}
+	if b.IsSet("security.inter.broker.protocol") && b.HasRole("broker") {
+		want := securityProtocols[b.String("security.inter.broker.protocol")]
+		if got, err := b.SecurityProtocol(b.InterBrokerListener()); err == nil && got != want {
+			return fault("security.inter.broker.protocol", fmt.Sprintf("the inter-broker listener %s uses %v; "+
+				"remove this setting and select the listener with inter.broker.listener.name",
+				b.InterBrokerListener(), got))
 		}
 	}
 	if name := b.InterBrokerListener(); b.HasRole("broker") && !hasListener(b.AdvertisedListeners(), name) {

@@ -66,6 +66,12 @@ const (
 	UncleanElectionRequested Reason = "unclean-election-requested"
 	ReassignmentRequested    Reason = "reassignment-requested"
 	ReassignmentCancelled    Reason = "reassignment-cancelled"
+	ReplicaMoveRequested     Reason = "replica-move-requested"
+	GroupRemoved             Reason = "group-removed"
+	FeatureUpdated           Reason = "feature-updated"
+	VoterAdded               Reason = "voter-added"
+	VoterRemoved             Reason = "voter-removed"
+	NodeUnregistered         Reason = "node-unregistered"
 	SettingChanged           Reason = "setting-changed"
 )
 
@@ -91,6 +97,40 @@ const (
 	LogLost          Reason = "log-lost"
 	LogUncleanable   Reason = "log-uncleanable"
 )
+
+// Reasons of Access and Token.
+const (
+	ACLCreated        Reason = "acl-created"
+	ACLDeleted        Reason = "acl-deleted"
+	CredentialSet     Reason = "credential-set"
+	CredentialDeleted Reason = "credential-deleted"
+	QuotaChanged      Reason = "quota-changed"
+	TokenCreated      Reason = "token-created"
+	TokenRenewed      Reason = "token-renewed"
+	TokenExpired      Reason = "token-expired"
+)
+
+// Reasons of Denied.
+const (
+	NoAllowACL    Reason = "no-allow-acl"
+	DenyACL       Reason = "deny-acl"
+	ACLsNotLoaded Reason = "acls-not-loaded"
+
+	AuthenticationFailed Reason = "authentication-failed"
+)
+
+// Reasons of Security.
+const (
+	CredentialsReloaded    Reason = "credentials-reloaded"
+	ReloadRejected         Reason = "reload-rejected"
+	CertificateExpiring    Reason = "certificate-expiring"
+	CertificateExpired     Reason = "certificate-expired"
+	SigningKeysUnavailable Reason = "signing-keys-unavailable"
+	PeerRejected           Reason = "peer-rejected"
+)
+
+// QuotaExceeded is the reason of Throttle.
+const QuotaExceeded Reason = "quota-exceeded"
 
 // descriptions has the text of each reason that needs one. It is the message of an event whose type has no message of
 // its own, and otherwise the default cause.
@@ -134,7 +174,22 @@ var descriptions = map[Reason]string{
 	UncleanElectionRequested: "unclean election requested",
 	ReassignmentRequested:    "reassignment requested",
 	ReassignmentCancelled:    "reassignment cancelled",
+	ReplicaMoveRequested:     "move to another log directory requested",
+	GroupRemoved:             "group deleted",
+	FeatureUpdated:           "feature level changed",
+	VoterAdded:               "voter added",
+	VoterRemoved:             "voter removed",
+	NodeUnregistered:         "node unregistered",
 	SettingChanged:           "setting changed",
+
+	ACLCreated:        "ACL created",
+	ACLDeleted:        "ACL deleted",
+	CredentialSet:     "credential set",
+	CredentialDeleted: "credential deleted",
+	QuotaChanged:      "quota changed",
+	TokenCreated:      "delegation token created",
+	TokenRenewed:      "delegation token renewed",
+	TokenExpired:      "delegation token expiry changed",
 
 	BrokerFenced:        "broker fenced",
 	BrokerUnfenced:      "broker unfenced",
@@ -142,6 +197,14 @@ var descriptions = map[Reason]string{
 	ListenerUnreachable: "advertised address cannot be reached from this node; check advertised.listeners",
 	TooFewReplicas:      "internal topic has too few replicas for this cluster",
 	VoterReplaced:       "replaced a voter that lost its metadata directory",
+
+	AuthenticationFailed:   "authentication failed",
+	CredentialsReloaded:    "certificates and credentials reloaded",
+	ReloadRejected:         "changed certificates or credentials are unusable; the previous ones stay in use",
+	CertificateExpiring:    "certificate expires soon",
+	CertificateExpired:     "certificate has expired; new connections fail",
+	SigningKeysUnavailable: "OAuth signing keys cannot be downloaded; the previous ones stay in use",
+	PeerRejected:           "authentication with another node failed; retrying",
 
 	DirectoryOffline: "log directory is offline",
 	DiskFilling:      "log directory is filling up; writes will be rejected at this rate",
@@ -152,6 +215,10 @@ var descriptions = map[Reason]string{
 	AppendRolledBack: "failed append rolled back",
 	LogLost:          "log lost",
 	LogUncleanable:   "log not cleanable",
+
+	NoAllowACL:    "no ACL allows it",
+	DenyACL:       "an ACL denies it",
+	ACLsNotLoaded: "this node has not loaded the ACLs yet, and allows only super.users",
 }
 
 // levels has the log level of each reason above info.
@@ -161,6 +228,8 @@ var levels = map[Reason]slog.Level{
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
+	ReloadRejected: slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
+	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.

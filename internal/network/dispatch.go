@@ -40,10 +40,12 @@ type Request struct {
 	CorrelationID int32
 	ClientID      string
 	Principal     security.Principal
-	Listener      string // name of the listener
-	Scope         wire.Scope
-	ClientAddr    net.IP
-	ConnID        uint64 // unique within the process
+	// DelegationToken is set if the client authenticated with a token of Principal (KIP-48).
+	DelegationToken bool
+	Listener        string // name of the listener
+	Scope           wire.Scope
+	ClientAddr      net.IP
+	ConnID          uint64 // unique within the process
 	// SoftwareName and SoftwareVersion come from ApiVersions (KIP-511); they are empty if the client sent none.
 	SoftwareName, SoftwareVersion string
 	Received                      time.Time
@@ -59,6 +61,9 @@ type Request struct {
 	resp Response
 	ran  bool // Handle has been called already
 
+	denials []Denial // audited so far; see Authorize
+	usage   usage
+
 	ctx    context.Context // set only for a preemptible long poll
 	cancel context.CancelFunc
 
@@ -70,29 +75,16 @@ type Request struct {
 }
 
 // Context ends when the client disconnects, the server shuts down, or the request is preempted.
+//
+// A handler needs it only to wait, and waiting is not request time (KIP-124). The call therefore stops the request's
+// clock. A handler that does significant work after the wait calls StartClock.
 func (r *Request) Context() context.Context {
+	r.stopClock()
 	if r.ctx != nil {
 		return r.ctx
 	}
 	return r.conn.handling
 }
-
-// Authorize reports whether the request's principal may perform op on resource.
-func (r *Request) Authorize(op security.Operation, resource security.Resource) bool {
-	return r.conn.srv.opts.Authorizer.Authorize(security.RequestContext{
-		Principal: r.Principal, ClientAddr: r.ClientAddr, Listener: r.Listener,
-		APIKey: r.Key, APIVersion: r.Version, ClientID: r.ClientID,
-	}, op, resource)
-}
-
-// HasAuthorizer reports whether the node enforces ACLs.
-func (r *Request) HasAuthorizer() bool {
-	_, none := r.conn.srv.opts.Authorizer.(security.AllowAll)
-	return !none
-}
-
-// Protected returns Listener.Protected of the listener that received the request.
-func (r *Request) Protected() bool { return r.conn.ln.protected }
 
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
@@ -274,6 +266,8 @@ func (c *conn) run(r *Request) (resp Response) {
 			resp = CloseConnection(errPanicked)
 		}
 	}()
+	r.StartClock()
+	defer r.charge()
 	return c.ln.handlers[r.Key].Handle(r)
 }
 
@@ -299,7 +293,7 @@ func logLevel(err error) slog.Level {
 	case errors.As(err, &costly), errors.As(err, &frame), errors.Is(err, wire.ErrMalformed),
 		errors.Is(err, errTooSlow), errors.Is(err, errPreempted):
 		return slog.LevelWarn
-	case errors.As(err, &unsupported):
+	case errors.As(err, &unsupported), errors.Is(err, errSessionExpired), errors.Is(err, errTLSClient):
 		return slog.LevelInfo
 	default:
 		return slog.LevelDebug

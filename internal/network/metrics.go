@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -17,20 +18,28 @@ type Stats struct {
 	Accepted      map[string]uint64    // connections, by listener
 	Rejected      map[string]uint64    // rejected connections, by limit name
 	Software      map[[2]string]uint64 // connections by the client's software name and version
-	Panics        uint64               // handler panics
+	// Authentications counts them by listener, SASL mechanism and result.
+	Authentications map[[3]string]uint64
+	Panics          uint64 // handler panics
 }
 
 type metrics struct {
 	panics atomic.Uint64
 	apis   [128]telemetry.Durations // indexed by API key
 
+	acceptDelayMillis atomic.Uint64
+
 	mu                 sync.Mutex // guards the maps; events are rare
 	accepted, rejected map[string]uint64
 	software           map[[2]string]uint64
+	authentications    map[[3]string]uint64
 }
 
 func newMetrics() *metrics {
-	return &metrics{accepted: map[string]uint64{}, rejected: map[string]uint64{}, software: map[[2]string]uint64{}}
+	return &metrics{
+		accepted: map[string]uint64{}, rejected: map[string]uint64{}, software: map[[2]string]uint64{},
+		authentications: map[[3]string]uint64{},
+	}
 }
 
 func (m *metrics) observe(r *Request) {
@@ -49,6 +58,12 @@ func (m *metrics) connectionRejected(limit string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.rejected[limit]++
+}
+
+func (m *metrics) authentication(listener, mechanism, result string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.authentications[[3]string{listener, mechanism, result}]++
 }
 
 // maxSoftware limits the distinct client software labels, because clients choose their values.
@@ -72,6 +87,7 @@ func (s *Server) Stats() Stats {
 	return Stats{
 		Connections: s.Connections(), RequestMemory: s.traffic.used(), Panics: m.panics.Load(),
 		Accepted: maps.Clone(m.accepted), Rejected: maps.Clone(m.rejected), Software: maps.Clone(m.software),
+		Authentications: maps.Clone(m.authentications),
 	}
 }
 
@@ -88,12 +104,26 @@ var (
 		"kafka.server:type=socket-server-metrics connection-creation-total")
 	metricRejected = catalog.Counter("stele_connections_refused_total",
 		"Connections rejected, by the limit that they exceeded.", "")
+	metricAuthentications = catalog.Counter("stele_authentications_total",
+		"Authentications and re-authentications by listener, SASL mechanism and result: succeeded, failed, stalled, "+
+			"or expired for a session that was not renewed.",
+		"kafka.server:type=socket-server-metrics successful-authentication-total, failed-authentication-total and "+
+			"expired-connections-killed-count")
 	metricRequests = catalog.Histogram("stele_request_seconds",
 		"Time from receiving a request to sending its response, including waits for records or replication, by API.",
 		"kafka.network:type=RequestMetrics,name=TotalTimeMs (and RequestsPerSec)")
 	metricSoftware = catalog.Counter("stele_client_software_total",
 		"Connections by client software name and version (KIP-511); unknown if the client sent none.",
 		"kafka.server:type=socket-server-metrics connections by clientSoftwareName, clientSoftwareVersion")
+	metricThrottles = catalog.Counter("stele_quota_throttled_requests_total",
+		"Requests that exceeded a client quota, by quota. Events of kind throttle name the clients.", "")
+	metricThrottleTime = catalog.Counter("stele_quota_throttle_seconds_total",
+		"Throttle time imposed on connections, by quota.", "kafka.server:type=Produce|Fetch|Request throttle-time")
+	metricMeters = catalog.Gauge("stele_quota_meters",
+		"Users, client ids and addresses whose quota usage is tracked; at most 65,536.", "")
+	metricAcceptDelay = catalog.Counter("stele_connection_accept_delay_seconds_total",
+		"Time for which listeners paused because of max.connection.creation.rate.",
+		"kafka.server:type=socket-server-metrics connection-accept-throttle-time")
 )
 
 // Metrics returns the metrics that Collect may emit.
@@ -105,11 +135,20 @@ func (s *Server) Collect(sink telemetry.Sink) {
 	sink.Value(metricConnections, float64(st.Connections))
 	sink.Value(metricMemory, float64(st.RequestMemory))
 	sink.Value(metricPanics, float64(st.Panics))
+	sink.Value(metricMeters, float64(s.quota.meters.Len()))
+	sink.Value(metricAcceptDelay, float64(s.metrics.acceptDelayMillis.Load())/1000)
+	for _, kind := range []quota.Kind{quota.Produce, quota.Fetch, quota.Request} {
+		sink.Value(metricThrottles, float64(s.quota.throttles[kind].count.Load()), "quota", kind.String())
+		sink.Value(metricThrottleTime, float64(s.quota.throttles[kind].millis.Load())/1000, "quota", kind.String())
+	}
 	for listener, n := range st.Accepted {
 		sink.Value(metricAccepted, float64(n), "listener", listener)
 	}
 	for limit, n := range st.Rejected {
 		sink.Value(metricRejected, float64(n), "limit", limit)
+	}
+	for key, n := range st.Authentications {
+		sink.Value(metricAuthentications, float64(n), "listener", key[0], "mechanism", key[1], "result", key[2])
 	}
 	for software, n := range st.Software {
 		sink.Value(metricSoftware, float64(n), "name", software[0], "version", software[1])

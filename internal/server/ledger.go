@@ -18,13 +18,13 @@ import (
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/wire"
 )
 
 // ledgerPage is the maximum number of events in one response.
 const ledgerPage = 1000
 
-// readLedger serves the tagged field wire.TagLedger. It requires READ on the events topic, which holds the same data.
+// readLedger serves the tagged field wire.TagLedger. It requires READ on the events topic. Without DESCRIBE on the
+// cluster, the client gets only the events of topics and groups that it may describe.
 func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, error) {
 	if !authorizeTopic(r, security.Read, ledger.Topic) {
 		return nil, kerr.TopicAuthorizationFailed
@@ -36,7 +36,23 @@ func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, er
 	if after == (ledger.ID{}) {
 		a.createLedgerTopic() // created on first use, like other internal topics
 	}
-	return json.Marshal(a.Ledger.Read(a.Now(), after, ledgerPage))
+	page := a.Ledger.Read(a.Now(), after, ledgerPage)
+	if !permitsCluster(r, security.Describe) {
+		page.Events = slices.DeleteFunc(page.Events, func(e *ledger.Event) bool { return !permitsEvent(r, e) })
+	}
+	return json.Marshal(page)
+}
+
+// permitsEvent reports whether a client without DESCRIBE on the cluster may see an event.
+func permitsEvent(r *network.Request, e *ledger.Event) bool {
+	op := security.Describe
+	switch {
+	case e.Topic == "" && e.Group == "", e.Kind == ledger.Denied: // these can name other resources, or ACLs
+		return false
+	case e.Kind == ledger.ConfigChange:
+		op = security.DescribeConfigs
+	}
+	return (e.Topic == "" || permitsTopic(r, op, e.Topic)) && (e.Group == "" || permitsGroup(r, op, e.Group))
 }
 
 // CreateLedgerTopic starts creating the events topic if it is missing, without waiting. The API must be open.
@@ -78,9 +94,7 @@ func recordEvent(r *network.Request, entry ledger.Entry) {
 
 // recordForwardedChanges decodes the controller's response and passes it to recordChanges.
 func recordForwardedChanges(r *network.Request, before *metadata.Image, response []byte) {
-	resp := r.Msg.ResponseKind()
-	if _, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible()); err == nil &&
-		resp.ReadFrom(body) == nil {
+	if resp, err := decodeForwarded(r, response); err == nil {
 		recordChanges(r, before, resp)
 	}
 }
@@ -150,6 +164,9 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 		recordIncrementalAlter(r, before, resp)
 	case *kmsg.AlterConfigsResponse:
 		recordAlterConfigs(r, before, resp)
+	default:
+		recordAccessChanges(r, resp)
+		recordClusterChanges(r, resp)
 	}
 }
 
