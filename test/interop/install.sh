@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
-# for Python, a JDK, Maven, npm and librdkafka's build tools. Per user: Apache Kafka and the PyPI and npm clients.
+# for Python, a JDK, Maven, npm and librdkafka's build tools. Per user: Apache Kafka, an S3 server and the PyPI and
+# npm clients.
 set -euo pipefail
 
 want=()
@@ -42,5 +43,6 @@ for pom in "$here"/apps/*/pom.xml; do
 	STELE_REFERENCE_POM=$pom "$here/../reference/kafka.sh" classpath >/dev/null
 done
 "$here/python/venv.sh" >/dev/null
+"$here/../s3server/versitygw.sh" >/dev/null
 (cd "$here/goclients" && GOFLAGS='' GOWORK=off "${GO:-go}" mod download)
 wait "$javascript"
