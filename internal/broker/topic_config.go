@@ -42,7 +42,8 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	if values.IsSet("internal.segment.bytes") {
 		c.SegmentBytes = int32(values.Int("internal.segment.bytes"))
 	}
-	return replica.TopicConfig{Log: c, MinISR: values.Int("min.insync.replicas"),
+	tiering := tierConfig(values, &c)
+	return replica.TopicConfig{Log: c, MinISR: values.Int("min.insync.replicas"), Tier: tiering,
 		LeaderThrottled:   throttled(values.List("leader.replication.throttled.replicas"), nodeID),
 		FollowerThrottled: throttled(values.List("follower.replication.throttled.replicas"), nodeID)}
 }

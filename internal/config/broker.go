@@ -105,7 +105,7 @@ var replicationDefs = []Def{
 	{Name: "fetch.max.bytes", Type: Int, Default: new("57671680"), Check: atLeast(1024), Doc: "Maximum size of a Fetch response."},
 	{Name: "fetch.purgatory.purge.interval.requests", Type: Int, Default: new("1000"), Support: jvmTuning, Doc: "Purgatory purge interval in Kafka. Stele removes completed requests immediately."},
 	{Name: "follower.replication.throttled.rate", Internal: true, Type: Long, Default: new(maxLong), Check: atLeast(0), Scope: ClusterWide, Doc: "Follower-side replication limit for throttled replicas, in bytes per second."},
-	{Name: "follower.fetch.last.tiered.offset.enable", Type: Boolean, Default: new("false"), Scope: ClusterWide, Support: needsTiering, Doc: "Let a new follower of a tiered topic begin at the end of the remote log."},
+	{Name: "follower.fetch.last.tiered.offset.enable", Type: Boolean, Default: new("false"), Scope: ClusterWide, Doc: "Let a new follower of a tiered topic begin at the end of the remote log."},
 	{Name: "leader.replication.throttled.rate", Internal: true, Type: Long, Default: new(maxLong), Check: atLeast(0), Scope: ClusterWide, Doc: "Leader-side replication limit for throttled replicas, in bytes per second."},
 	{Name: "num.partitions", Type: Int, Default: new("1"), Check: between(1, maxDefaultPartitions), Doc: "Default partition count of new topics."},
 	{Name: "num.replica.alter.log.dirs.threads", Type: Int, Check: between(1, maxThreads), Doc: "Number of concurrent replica moves between log directories. Defaults to the number of directories."},

@@ -135,6 +135,9 @@ func (b *Broker) crossCheck() error {
 	if _, err := b.QuorumBootstrapServers(); err != nil {
 		return &SourceError{b.given["controller.quorum.bootstrap.servers"].source, err}
 	}
+	if err := b.checkRemoteStorage(); err != nil {
+		return fmt.Errorf("remote.log.storage.url %w", err)
+	}
 	if conflict, ok := errors.AsType[*CrossError](Layers{Static: b}.CheckDynamicRules()); ok {
 		return fault(conflict.Name, conflict.Reason)
 	}

@@ -33,7 +33,7 @@ const (
 var (
 	jvmTuning      = Support{Tuning, "it tunes Kafka's JVM implementation"}
 	needsSecurity  = Support{Inactive, "TLS, SASL and ACL enforcement are not supported"}
-	needsTiering   = Support{Inactive, "tiered storage is not supported"}
+	tierPlugin     = Support{Tuning, "Stele has no tiered storage plug-ins; remote.log.storage.url names the store"}
 	needsShare     = Support{Inactive, "share groups are not supported"}
 	needsStreams   = Support{Inactive, "streams groups are not supported"}
 	needsTelemetry = Support{Inactive, "client telemetry is not supported"}

@@ -313,7 +313,9 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 	var err error
 	switch resource.Type {
 	case metadata.ResourceTopic:
-		err = config.ValidateTopic(after)
+		if err = config.ValidateTopic(after); err == nil {
+			err = o.checkTiering(resource.Name, o.img.Config(resource), after)
+		}
 	case metadata.ResourceGroup:
 		err = o.c.layers(o.img).ValidateGroup(after)
 	case metadata.ResourceClientMetrics:

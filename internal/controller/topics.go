@@ -91,7 +91,7 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 	if err := o.checkName(t.Topic); err != nil {
 		return CreatedTopic{}, err
 	}
-	overrides, recs, err := newTopicConfigs(t)
+	overrides, recs, err := o.newTopicConfigs(t)
 	if err != nil {
 		return CreatedTopic{}, err
 	}
@@ -120,7 +120,7 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 		Configs:           func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
 }
 
-func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
+func (o *op) newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
 	overrides := map[string]string{}
 	var recs []metadata.Record
 	for _, cfg := range t.Configs {
@@ -137,7 +137,7 @@ func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []met
 			return nil, nil, errorf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
 		}
 	}
-	if err := cmp.Or(config.ValidateTopic(overrides),
+	if err := cmp.Or(config.ValidateTopic(overrides), o.checkTiering(t.Topic, nil, overrides),
 		checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
 		return nil, nil, errorf(ErrInvalidConfig, "%v", err)
 	}

@@ -40,13 +40,14 @@ const (
 	Admin           Kind = "admin"             // an administrative request changed a topic or partition
 	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
 	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
+	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 )
 
 // Kinds lists all kinds.
 func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
-		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk,
+		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Tier,
 	}
 }
 

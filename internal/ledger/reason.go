@@ -152,6 +152,13 @@ var descriptions = map[Reason]string{
 	AppendRolledBack: "failed append rolled back",
 	LogLost:          "log lost",
 	LogUncleanable:   "log not cleanable",
+
+	RemoteStoreFailed:    "tiered storage failed; retrying, and keeping local segments until they are uploaded",
+	RemoteStoreRecovered: "tiered storage has recovered",
+	RemoteLogContinued:   "new leader continues at the end of the remote log",
+	RemoteLogTruncated:   "remote log truncated: the leader does not have these records",
+	RemoteRecordsLost:    "records are in neither tier; consumers skip them",
+	RemoteObjectDamaged:  "remote object is missing or corrupt; restore it, or skip it with DeleteRecords",
 }
 
 // levels has the log level of each reason above info.
@@ -161,6 +168,9 @@ var levels = map[Reason]slog.Level{
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
+
+	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
+	RemoteObjectDamaged: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.

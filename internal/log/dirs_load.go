@@ -73,7 +73,7 @@ func suffixedName(tp kafka.TopicPartition, suffix string) string {
 }
 
 // notLogs lists the subdirectories that Load skips.
-var notLogs = map[string]bool{"remote-log-index-cache": true, "__cluster_metadata-0": true}
+var notLogs = map[string]bool{RemoteCacheDir: true, "__cluster_metadata-0": true}
 
 // Load opens the logs of all online directories, RecoveryThreads at a time in each. It calls judge concurrently for
 // each partition, with a zero topic ID if none is readable.

@@ -22,6 +22,9 @@ import (
 // remoteMarker names an empty file that is durable before the first segment stops implying the log start offset.
 const remoteMarker = "remote-tier"
 
+// RemoteCacheDir is the directory, inside a log directory, for cached remote data. Kafka reserves the same name.
+const RemoteCacheDir = "remote-log-index-cache"
+
 // Remote describes the records [Start, End) in the remote tier.
 type Remote struct {
 	Start, End int64

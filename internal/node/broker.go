@@ -75,9 +75,12 @@ func (n *Node) startBroker() error {
 		paths[id] = path
 		ids = append(ids, id)
 	}
+	if err := n.openTier(); err != nil {
+		return err
+	}
 	n.replicas = replica.New(replica.Options{
 		BrokerID: n.id, Dirs: n.dirs, Directories: paths, Usage: n.fs.Usage, Events: n.replicaEvents(),
-		Logger: n.logger,
+		Logger: n.logger, Tier: n.tier,
 		TopicConfig: func(image *metadata.Image, topic string) replica.TopicConfig {
 			c := broker.TopicConfig(image, n.config, n.id, topic)
 			if fit := n.opts.MemoryLimit / producerMemory; c.Log.MaxProducers > fit &&
@@ -129,6 +132,7 @@ func (n *Node) startBroker() error {
 			n.logger.Warn("partitions were not closed cleanly", "cause", err)
 		}
 	})
+	n.onStop(n.closeTier)
 	n.groups = coordinator.New(coordinator.Options{
 		Config: group.Config{
 			MinSessionTimeout:      zeroAsDisabled(n.config.Duration("group.min.session.timeout.ms")),
@@ -261,6 +265,9 @@ func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
 	}
 	n.warnOfTooFewReplicas(image)
 	n.reconfigure(image, delta)
+	if n.tier != nil {
+		n.tier.Apply(image, delta)
+	}
 	n.replicas.Apply(image, delta)
 	n.groups.Apply(n.id, n.replicas, image, delta)
 	n.txns.Apply(n.id, n.replicas, image, delta)

@@ -346,6 +346,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		collectReplicas(s, n.replicas.Stats())
 		n.collectTraffic(s)
 		n.collectCleaner(s)
+		n.collectTier(s)
 		n.collectGroups(s)
 		n.collectTransactions(s)
 		n.collectCoordinators(s)

@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/server"
 	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -49,6 +50,7 @@ type Node struct {
 	host             *quorum.Host
 	dirs             *log.Dirs
 	replicas         *replica.Manager
+	tier             *tier.Manager // nil without tiered storage
 	groups           *coordinator.Runtime
 	txns             *coordinator.Transactions
 	txnChannel       *broker.TxnChannel

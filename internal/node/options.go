@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -27,6 +28,7 @@ type Options struct {
 	// The simulator replaces the remaining fields.
 
 	FS     vfs.FS
+	Store  tier.Store // replaces the store that remote.log.storage.url names
 	Listen func(network, address string) (net.Listener, error)
 	Dial   wire.DialFunc    // to controllers and to other brokers
 	Now    func() time.Time // the clock of replicas, coordinators and the controller; nil: time.Now

@@ -63,7 +63,7 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	case !slices.Contains(state.Replicas, m.o.BrokerID):
 		return log.Verdict{Reason: "not a replica"}
 	}
-	return log.Verdict{Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: checkNotTiered(img, tp.Topic)}
+	return log.Verdict{Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: m.checkTier(img, tp.Topic)}
 }
 
 // Apply creates, deletes and reconfigures logs and changes roles to match img. delta is the change since the last
@@ -108,10 +108,15 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		m.fetchers.resize(m.o.Fetchers(img))
 	}
 	if reconfigure {
-		m.stopTiered(img)
+		m.stopUnreadableTiers(img)
 		// Raise min.insync.replicas before applying ISR shrinks. Otherwise the high watermark could advance under the
 		// old minimum, past replicas that are now eligible leaders (KIP-966).
-		m.eachConfig(img, topics, func(p *Partition, c TopicConfig) { p.raiseMinISR(c.MinISR) })
+		m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
+			p.raiseMinISR(c.MinISR)
+			if c.Tier.Enabled { // a new leader must know that the topic is tiered
+				p.configureLog(c)
+			}
+		})
 	}
 	now := m.now()
 	for _, a := range changed {
@@ -214,7 +219,7 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 		if !slices.Contains(a.state.Replicas, m.o.BrokerID) || m.hosted(a) != nil {
 			continue
 		}
-		if err := checkNotTiered(img, a.topic.Name); err != nil {
+		if err := m.checkTier(img, a.topic.Name); err != nil {
 			m.recordOpenFailure(a, err)
 		} else if path, missing := m.logDirFor(a); missing != nil {
 			m.recordOpenFailure(a, missing)
@@ -238,6 +243,16 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	l := core.LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch,
 		PartitionEpoch: a.state.PartitionEpoch,
 		Replicas:       a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
+	defer p.tierRoleChanged()
+	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l) {
+		if !p.awaitsTier(p.Role()) {
+			p.beforeElection = changes.before
+		}
+		p.elected.Store(new(l.LeaderEpoch))
+		l.Leader = -1 // until tierReplica.Lead
+	} else {
+		p.beforeElection = nil
+	}
 	if l.Leader == m.o.BrokerID {
 		m.fetchers.forget(p)
 		was, is, changed, err := p.lead(l, now)
@@ -284,6 +299,7 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	}
 	p := newPartition(m, t.Name, state.ID, t.ID, l, c.MinISR)
 	p.setThrottled(c)
+	p.configureTier(c.Tier)
 	m.add(p)
 	for id, path := range m.o.Directories {
 		if path == p.directory() && id != assigned && m.o.DirectoryAssigned != nil {
@@ -436,12 +452,18 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 		m.cleaner.SetOptions(m.o.Cleaner(img))
 	}
 	m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
-		p.roleMu.RLock() // excludes promotion of a future replica with the old settings
-		p.log().SetConfig(c.Log)
-		p.roleMu.RUnlock()
+		p.configureLog(c)
 		p.setMinISR(c.MinISR)
 		p.setThrottled(c)
 	})
+}
+
+// configureLog applies the settings of the log and its remote tier.
+func (p *Partition) configureLog(c TopicConfig) {
+	p.roleMu.RLock() // excludes promotion of a future replica with the old settings
+	p.log().SetConfig(c.Log)
+	p.roleMu.RUnlock()
+	p.configureTier(c.Tier)
 }
 
 // eachConfig calls f for the partitions of topics, nil for all, with their configurations.

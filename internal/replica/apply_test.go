@@ -471,7 +471,7 @@ func TestClosedManager(t *testing.T) {
 	for what, err := range map[string]error{
 		"produce": n.produce("t", stamped(1, 0)).Err,
 		"fetch":   n.m.Fetch(t.Context(), consume(0, -1, -1)).Partitions[0].Err,
-		"list": n.m.ListOffsets(ListOffsetsRequest{
+		"list": n.m.ListOffsets(context.Background(), ListOffsetsRequest{
 			Version: 1, Partitions: []ListOffsetsPartition{{Topic: "t", Timestamp: -1}},
 		})[0].Err,
 		"err": p.Err(),

@@ -127,6 +127,7 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	if err != nil {
 		return 0, p.failedIO(err)
 	}
+	p.pokeTier()
 	p.wakeWaiters()
 	return offset, nil
 }

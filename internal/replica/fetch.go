@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
 )
 
 // FetchPartition is one partition of a Fetch.
@@ -60,6 +61,8 @@ type FetchedPartition struct {
 	AbortedTxns []log.AbortedTxn
 
 	view      *log.View
+	remote    *tier.Records // holds Records if they are remote
+	pending   bool          // the remote records are not available yet
 	throttled bool          // the leader replication quota applies
 	held      bool          // the quota withheld records
 	traffic   *topicTraffic // nil if the partition is not hosted
@@ -77,6 +80,10 @@ func (r *FetchResult) Release() {
 		if f.view != nil {
 			f.view.Release()
 			f.view, f.Records = nil, log.Data{}
+		}
+		if f.remote != nil {
+			f.remote.Release()
+			f.remote, f.Records = nil, log.Data{}
 		}
 	}
 }
@@ -115,8 +122,13 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	req.MaxBytes = min(req.MaxBytes, m.o.FetchMaxBytes)
 	req.MinBytes = min(req.MinBytes, req.MaxBytes)
 	res := &FetchResult{Partitions: make([]FetchedPartition, len(req.Partitions))}
-	deadline := m.now().Add(req.MaxWait)
-	if m.readAll(&req, res) || req.MaxWait <= 0 || len(req.Partitions) == 0 || !m.purgatory.enter() {
+	began := m.now()
+	done := m.readAll(&req, res)
+	if !done && res.pending() {
+		req.MaxWait = max(req.MaxWait, m.o.Tier.Settings().FetchWait)
+	}
+	deadline := began.Add(req.MaxWait)
+	if done || req.MaxWait <= 0 || len(req.Partitions) == 0 || !m.purgatory.enter() {
 		return res
 	}
 	defer m.purgatory.leave()
@@ -140,6 +152,7 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 		select {
 		case <-woken:
 		case <-m.throttleTimer(res, watches):
+		case <-res.remoteTimer():
 		case <-timer.C:
 			expired = true
 		case <-ctx.Done():
@@ -196,7 +209,8 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 			minOne = false
 			left = max(0, left-out.Records.Length)
 		}
-		if out.Err != nil || out.HasDiverging || out.PreferredReadReplica >= 0 {
+		if out.Err != nil || out.HasDiverging || out.PreferredReadReplica >= 0 ||
+			out.remote != nil && out.Records.Length > 0 { // waiting would not add remote records
 			done = true
 		}
 	}
@@ -249,6 +263,9 @@ func (p *Partition) read(
 	if err := role.CheckFetchRole(q); err != nil {
 		return err
 	}
+	if p.awaitsTier(role) {
+		return role.NotLeader()
+	}
 	pos := positionsOf(v)
 	if id, ok := p.preferred(req, in, role, pos); ok {
 		out.PreferredReadReplica = id
@@ -262,17 +279,28 @@ func (p *Partition) read(
 		return err
 	}
 	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
+	offset := in.FetchOffset
+	if d.Remote {
+		remote := tier.Query{Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne}
+		if offset, err = p.readRemote(v, remote, out); err != nil {
+			return err
+		}
+	}
 	if d.Diverging {
 		out.HasDiverging, out.DivergingEpoch = true, d.DivergingEpoch
+	} else if offset == core.NoOffset {
+		if req.Isolation == core.ReadCommitted {
+			out.AbortedTxns = out.remoteAborted()
+		}
 	} else {
 		if out.held = !d.AtEnd && q.FromFollower() && p.throttlesFollower(role, req.ReplicaID, now); !d.AtEnd &&
 			!out.held {
-			if out.Records, err = v.Read(in.FetchOffset, d.Bound, maxBytes, minOne); err != nil {
+			if out.Records, err = v.Read(offset, d.Bound, maxBytes, minOne); err != nil {
 				return err
 			}
 		}
 		if req.Isolation == core.ReadCommitted && !q.IsReplica() {
-			if out.AbortedTxns, err = aborted(v, in.FetchOffset, out.Records); err != nil {
+			if out.AbortedTxns, err = aborted(v, offset, out.Records); err != nil {
 				return err
 			}
 		}
@@ -285,7 +313,7 @@ func (p *Partition) read(
 			}
 		}
 	}
-	if out.Records.Length == 0 {
+	if out.Records.Length == 0 || out.remote != nil {
 		v.Release()
 		out.view = nil
 	}

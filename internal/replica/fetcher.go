@@ -26,10 +26,11 @@ const interruptInterval = 50 * time.Millisecond
 
 // fetchers manages the replica fetcher goroutines, num.replica.fetchers per leader.
 type fetchers struct {
-	m       *Manager
-	running sync.WaitGroup
-	ctx     context.Context
-	cancel  context.CancelFunc
+	m        *Manager
+	running  sync.WaitGroup
+	ctx      context.Context
+	cancel   context.CancelFunc
+	rebuilds chan struct{} // semaphore of maxRebuilds
 
 	mu        sync.Mutex
 	all       map[fetcherKey]*fetcher
@@ -45,6 +46,7 @@ type fetcherKey struct {
 
 func newFetchers(m *Manager) *fetchers {
 	f := &fetchers{m: m, perLeader: 1, all: map[fetcherKey]*fetcher{}, of: map[*Partition]*fetcher{}}
+	f.rebuilds = make(chan struct{}, maxRebuilds)
 	f.ctx, f.cancel = context.WithCancel(context.Background())
 	return f
 }
@@ -170,6 +172,8 @@ type fetchState struct {
 	failed    bool          // stopped by a local error
 	lastError string        // last logged error
 	inSync    bool          // reached the leader's high watermark, so exempt from throttling
+	// rebuilding pauses fetches during a rebuild from the remote tier. triedSkip is set once one has begun.
+	rebuilding, triedSkip bool
 }
 
 func (f *fetcher) add(p *Partition) {
@@ -227,7 +231,7 @@ func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []fetchTarget, ne
 	held := f.m.followerRate.pause(now)
 	for p, s := range f.parts {
 		switch {
-		case s.stopped:
+		case s.stopped, s.rebuilding:
 		case held > 0 && !s.inSync && p.followerThrottled.Load() && !s.until.After(now.Add(held)):
 			if due := now.Add(held); next.IsZero() || due.Before(next) {
 				next = due
@@ -375,7 +379,9 @@ func (f *fetcher) processResponse(
 		}
 		delete(index, key) // ignore duplicates, so that each log has one writer
 		all = append(all, partitionResult{fetchTarget: of[k], q: &qs[k], a: a})
-		if t := &all[len(all)-1]; len(a.Records) >= record.HeaderSize &&
+		if t := &all[len(all)-1]; len(a.Records) > 0 && !t.s.triedSkip && t.p.maySkipUploaded() {
+			t.step = core.FollowTiered
+		} else if len(a.Records) >= record.HeaderSize &&
 			record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
 			syncing = append(syncing, t)
 		} else {
@@ -392,6 +398,10 @@ func (f *fetcher) processResponse(
 			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
 		}
 		f.m.notifyFollow(FollowEvent{Partition: t.p, Response: t.a.FollowResponse, Step: t.step, Err: t.err})
+		if t.step == core.FollowTiered && t.p.remote.Load() != nil {
+			f.rebuild(ctx, t.fetchTarget, *t.q)
+			continue
+		}
 		f.updateState(t.fetchTarget, t.step, t.err)
 		if t.step == core.FollowAppend {
 			f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
@@ -479,6 +489,8 @@ func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
 		f.m.o.Logger.Error("replication failed; partition stopped until the next leader epoch", line...)
 	case step == core.FollowStop:
 		f.m.o.Logger.Info("replica fetch fenced; waiting for the new leader epoch", line...)
+	case step == core.FollowTiered && a.s.rebuilding && !errors.Is(err, errNothingRemote):
+		f.m.o.Logger.Info("rebuild from the remote tier failed; retrying", line...)
 	default:
 		f.m.o.Logger.Debug("replica fetch failed; backing off", line...)
 	}

@@ -110,7 +110,7 @@ func (l *fakeLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (
 	if unknownOffsets {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 	}
-	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9,
+	res := l.leader.m.ListOffsets(context.Background(), ListOffsetsRequest{ReplicaID: 2, Version: 9,
 		Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
 			CurrentLeaderEpoch: q.CurrentLeaderEpoch, Timestamp: timestamp}}})
 	return core.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err

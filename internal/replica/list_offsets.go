@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"context"
+
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -31,12 +33,19 @@ type ListedOffset struct {
 }
 
 // ListOffsets returns results in request order. Every occurrence of a duplicated partition fails with
-// core.ErrDuplicatePartition.
-func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
+// core.ErrDuplicatePartition. Lookups in the remote tier run in parallel until ctx is done or
+// remote.list.offsets.request.timeout.ms has passed.
+func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []ListedOffset {
 	named := make(map[kafka.TopicPartition]int, len(req.Partitions))
 	for i := range req.Partitions {
 		named[kafka.TopicPartition{Topic: req.Partitions[i].Topic, Partition: req.Partitions[i].Partition}]++
 	}
+	if m.o.Tier != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, m.o.Tier.Settings().LookupTimeout)
+		defer cancel()
+	}
+	var remote []func()
 	out := make([]ListedOffset, len(req.Partitions))
 	for i := range req.Partitions {
 		in := &req.Partitions[i]
@@ -48,42 +57,54 @@ func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 			out[i].Err = core.ErrUnsupportedTimestamp
 		default:
 			p, err := m.Partition(in.Topic, in.Partition)
-			if err == nil {
-				q := core.OffsetQuery{
+			lookUp := func() {
+				out[i].TimestampAndOffset, out[i].Err = p.ListOffset(ctx, core.OffsetQuery{
 					Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch,
 					Isolation: req.Isolation,
-				}
-				out[i].TimestampAndOffset, err = p.ListOffset(q)
-				m.logEpochError("ListOffsets", req.ReplicaID, err)
+				})
+				m.logEpochError("ListOffsets", req.ReplicaID, out[i].Err)
 			}
-			out[i].Err = err
+			switch {
+			case err != nil:
+				out[i].Err = err
+			case p.searchesRemote(in.Timestamp):
+				remote = append(remote, lookUp)
+			default:
+				lookUp()
+			}
 		}
 	}
+	forEachParallel(remote, func(lookUp func()) { lookUp() })
 	return out
 }
 
-// ListOffset looks up one offset; see [core.Role.ListOffset].
-func (p *Partition) ListOffset(q core.OffsetQuery) (core.TimestampAndOffset, error) {
+// ListOffset looks up one offset; see [core.Role.ListOffset]. ctx limits the wait for the remote tier.
+func (p *Partition) ListOffset(ctx context.Context, q core.OffsetQuery) (core.TimestampAndOffset, error) {
 	if err := p.Err(); err != nil {
 		return core.NoTimestampAndOffset, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
 	// Search the whole local log; role.ListOffset applies the visibility bound.
-	found := func(f log.Found, ok bool, err error) (core.TimestampAndOffset, bool, error) {
-		return core.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
-	}
-	t, err := role.ListOffset(q, core.OffsetSource{
+	src := core.OffsetSource{
 		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: core.NoOffset,
 		ForTime: func(ts int64) (core.TimestampAndOffset, bool, error) {
-			return found(v.OffsetForTime(ts, v.EndOffset))
+			return offsetFound(v.OffsetForTime(ts, v.EndOffset))
 		},
-		ForMaxTimestamp: func() (core.TimestampAndOffset, bool, error) { return found(v.MaxTimestamp(v.EndOffset)) },
-	})
+		ForMaxTimestamp: func() (core.TimestampAndOffset, bool, error) {
+			return offsetFound(v.MaxTimestamp(v.EndOffset))
+		},
+	}
+	p.addRemoteSource(ctx, &src, role, v)
+	t, err := role.ListOffset(q, src)
 	if err != nil {
 		return core.NoTimestampAndOffset, p.failedIO(err)
 	}
 	return t, nil
+}
+
+func offsetFound(f log.Found, ok bool, err error) (core.TimestampAndOffset, bool, error) {
+	return core.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
 }
 
 // EpochQuery is one partition of an OffsetForLeaderEpoch request.

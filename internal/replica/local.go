@@ -60,13 +60,13 @@ func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 const localMaxBytes = 1 << 20
 
 // Offset implements Leader.
-func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+func (l localLeader) Offset(ctx context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
 	if err != nil {
 		return unknown, err
 	}
-	t, err := p.ListOffset(core.OffsetQuery{
+	t, err := p.ListOffset(ctx, core.OffsetQuery{
 		Timestamp: timestamp, ReplicaID: core.FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 	})
 	return core.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
 )
 
 // TopicConfig is the part of a topic's effective configuration that replicas use.
@@ -23,6 +24,7 @@ type TopicConfig struct {
 	MinISR int
 	// LeaderThrottled and FollowerThrottled select the local replicas to which Rates apply.
 	LeaderThrottled, FollowerThrottled Throttled
+	Tier                               tier.TopicConfig
 }
 
 // Options configure a Manager. BrokerID, Dirs and TopicConfig are required; zero durations and limits mean Kafka's
@@ -32,6 +34,8 @@ type Options struct {
 	// Dirs are the log directories, opened; Close closes them. Their OnOffline should call Manager.DirectoryOffline,
 	// their OnEvent Events.LogEvent.
 	Dirs *log.Dirs
+	// Tier is nil without tiered storage. It must be closed before the Manager.
+	Tier *tier.Manager
 	// Cleaner returns the log cleaner's options for an image. If nil, compaction is disabled.
 	Cleaner func(img *metadata.Image) log.CleanerOptions
 	// Directories maps directory IDs to the paths in Dirs. A new replica without a known assignment gets a locally

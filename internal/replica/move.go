@@ -328,6 +328,13 @@ func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, er
 			return core.FollowBackoff, errRangeUnknown
 		}
 		return core.FollowBackoff, errInRange
+	case core.FollowTiered:
+		state, err := mv.p.remoteState(ctx, mv.source, q, false)
+		if err != nil {
+			return core.FollowBackoff, err
+		}
+		defer mv.p.wait.all() // DeleteRecords also waits for the future replica
+		return mv.failure(startAfter(future, state))
 	case core.FollowIgnore:
 		return step, nil
 	default:

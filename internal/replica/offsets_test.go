@@ -22,7 +22,7 @@ func (n *node) list(ts int64, current int32) string {
 
 func (n *node) listAs(req ListOffsetsRequest) string {
 	n.t.Helper()
-	r := n.m.ListOffsets(req)[0]
+	r := n.m.ListOffsets(context.Background(), req)[0]
 	out := fmt.Sprintf("(%d,%d,%d)", r.Offset, r.Timestamp, r.Epoch)
 	if r.Err != nil {
 		if out != "(-1,-1,-1)" {
@@ -117,7 +117,7 @@ func TestE037_the_same_partition_twice(t *testing.T) {
 	n := fixtureF1(t)
 	n.create("other", 1)
 	one := ListOffsetsPartition{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}
-	got := n.m.ListOffsets(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
+	got := n.m.ListOffsets(context.Background(), ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
 		Partitions: []ListOffsetsPartition{one,
 			{Topic: "other", CurrentLeaderEpoch: -1, Timestamp: -1}, one,
 			{Topic: "nowhere", CurrentLeaderEpoch: -1, Timestamp: -1}}})

@@ -9,8 +9,10 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
 )
 
 // Partition is a replica hosted on this broker. All methods may be called concurrently.
@@ -36,6 +38,13 @@ type Partition struct {
 	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
 	gone atomic.Pointer[error]     // see Err
 	wait watchList
+
+	remote  atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
+	elected atomic.Pointer[int32]          // the leader epoch for which awaitsTier holds, or nil
+	// tierReadIn is the leader epoch in which that wait has ended, and beforeElection the metadata that explains the
+	// election during the wait. Manager.applying guards both.
+	tierReadIn     int32
+	beforeElection *metadata.Image
 }
 
 func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {
@@ -126,6 +135,7 @@ func (p *Partition) stop(err error) {
 	p.roleMu.Lock()
 	p.gone.CompareAndSwap(nil, &err)
 	p.roleMu.Unlock()
+	p.detachTier()
 	p.wait.all()
 }
 

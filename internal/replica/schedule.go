@@ -43,7 +43,11 @@ func (m *Manager) schedule() {
 			m.report("checkpoint recovery points and log starts", m.o.Dirs.CheckpointPositions())
 		case <-housekeeping.C:
 			now := m.now()
-			if short := m.o.Dirs.CheckDiskSpace(now); short && now.Sub(early) >= shortRetention {
+			short := m.o.Dirs.CheckDiskSpace(now)
+			if m.o.Tier != nil {
+				m.o.Tier.SetDiskShort(short)
+			}
+			if short && now.Sub(early) >= shortRetention {
 				early = now
 				m.retain()
 			}
@@ -85,6 +89,7 @@ func (m *Manager) retain() {
 		if p.Err() != nil {
 			continue
 		}
+		p.pokeTier()
 		switch n, err := p.log().Retain(m.now()); {
 		case errors.Is(err, log.ErrClosed): // moved or deleted
 		case err != nil:

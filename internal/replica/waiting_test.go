@@ -216,7 +216,7 @@ func TestEverythingAtOnce(t *testing.T) {
 		})
 	}
 	until(func() {
-		check("list", n.m.ListOffsets(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
+		check("list", n.m.ListOffsets(context.Background(), ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
 			Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: 1}}})[0].Err)
 		check("delete", n.deleteTo(-1).Err)
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/txn"
 )
 
@@ -34,6 +35,7 @@ var sentinels = []struct {
 	{core.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
 	{core.ErrDuplicatePartition, kerr.InvalidRequest},
 	{core.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
+	{tier.ErrUnavailable, kerr.KafkaStorageError},
 	{core.ErrPolicyViolation, kerr.PolicyViolation},
 	{core.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as in Kafka: all clients retry it
 	{core.ErrSeveralProducers, kerr.InvalidProducerIDMapping},

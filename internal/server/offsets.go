@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -34,7 +35,13 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 			})
 		}
 	}
-	listed := a.Replicas.ListOffsets(query)
+	ctx := r.Context()
+	if req.Version >= 10 && req.TimeoutMillis > 0 { // limits lookups in the remote tier (KIP-1075)
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(req.TimeoutMillis)*time.Millisecond)
+		defer cancel()
+	}
+	listed := a.Replicas.ListOffsets(ctx, query)
 
 	resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
 	for i := range req.Topics {

@@ -168,6 +168,16 @@ func (j *checker) read(
 	if !(pos.LogStart <= pos.HighWatermark && pos.LastStable <= pos.HighWatermark && pos.HighWatermark <= pos.End) {
 		return nil, pos, fmt.Errorf("P2: %+v", pos)
 	}
+	tiered := j.w.remote != nil && p.topic.kind != nil
+	if tiered {
+		if err := j.w.remote.checkReplica(p, pos); err != nil {
+			return nil, pos, err
+		}
+		// The mirror has the local records, which a rebuild from the remote tier replaces.
+		if pos.LogStart = pos.LocalLogStart; pos.LogStart < m.start {
+			m.entries = m.entries[:0]
+		}
+	}
 	start := m.start
 	m.start = pos.LogStart
 	if whole {
@@ -195,7 +205,7 @@ func (j *checker) read(
 		m.startIn = m.seenIn
 	}
 	m.seenIn = one.Role().LeaderEpoch
-	if pos.LogStart < start && (len(m.entries) > 0 || empty) {
+	if pos.LogStart < start && (len(m.entries) > 0 || empty) && !tiered {
 		return nil, pos, fmt.Errorf("the log start has moved back from %d to %d, and nothing was cut", start,
 			pos.LogStart)
 	}

@@ -375,7 +375,8 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 			if rec.offset >= one.HighWatermark {
 				return fmt.Errorf("P6: offset %d was given at high watermark %d", rec.offset, one.HighWatermark)
 			}
-			if rec.offset != at.offset && at.offset >= one.LogStartOffset {
+			if rec.offset != at.offset && at.offset >= one.LogStartOffset &&
+				!c.w.remote.skips(t.id, int32(partition), at.offset) {
 				return fmt.Errorf("offset %d was given, %d is due, log start %d", rec.offset, at.offset,
 					one.LogStartOffset)
 			}

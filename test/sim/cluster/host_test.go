@@ -25,6 +25,8 @@ import (
 // clientHost is the host on which all clients run.
 const clientHost = 0
 
+const clusterID = "simulatedsimulatedsim1"
+
 // host is one machine: its disks, and the process that runs on it, if any.
 type host struct {
 	w  *world
@@ -75,7 +77,7 @@ type brokenDisk struct {
 // nodeConfig returns what every node is configured with; times are shorter than the defaults, so that more happens.
 func (w *world) nodeConfig(id int) *config.Broker {
 	set := []string{
-		fmt.Sprintf("node.id=%d", id), "cluster.id=simulatedsimulatedsim1", "http.listen=",
+		fmt.Sprintf("node.id=%d", id), "cluster.id=" + clusterID, "http.listen=",
 		"log.dirs=/d1,/d2", "metadata.log.dir=/meta",
 		"controller.quorum.election.timeout.ms=4000", "controller.quorum.request.timeout.ms=4000",
 		"initial.broker.registration.timeout.ms=1000000000", "broker.heartbeat.interval.ms=1500",
@@ -153,7 +155,7 @@ func (l *process) run(c *config.Broker) {
 	defer close(l.ended)
 	logger := slog.New(h.w.lines.handler(h.id, l.number))
 	n, err := node.Start(l.ctx, c, logger, node.Options{
-		FS: l.fault, Listen: l.net.Listen, Dial: l.net.Dial, Leader: l.leader, Follow: l.followed,
+		FS: l.fault, Listen: l.net.Listen, Dial: l.net.Dial, Leader: l.leader, Follow: l.followed, Store: l.store(),
 		Now: func() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) },
 	})
 	if err == nil {

@@ -79,6 +79,21 @@ func (h *lineHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 
 func (h *lineHandler) WithGroup(string) slog.Handler { return h }
 
+// count returns the number of retained lines of nodes that have a cause.
+func (l *lines) count(cause string) (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i := range l.ring {
+		l.ring[i].record.Attrs(func(a slog.Attr) bool {
+			if a.Key == "cause" && a.Value.String() == cause {
+				n++
+			}
+			return true
+		})
+	}
+	return n
+}
+
 // dump returns the retained lines.
 func (l *lines) dump() string {
 	l.mu.Lock()

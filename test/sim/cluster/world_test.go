@@ -34,6 +34,7 @@ type world struct {
 	decided     *decisions
 	checker     *checker
 	coverage    *coverage
+	remote      *remoteTier   // nil unless the topics are tiered
 	quiet       chan struct{} // closed when faults end, to trigger pending repairs
 	running     sync.WaitGroup
 	over        atomic.Bool // no process is started any more
@@ -325,10 +326,16 @@ func (w *world) run() {
 	}
 	w.startClients()
 	w.startAdmin()
+	if w.remote != nil {
+		w.running.Go(w.remote.readRandomly)
+	}
 	end := time.Now().Add(faultTime)
 	for time.Now().Before(end) && w.failure() == nil {
 		time.Sleep(time.Duration(200+w.rng.IntN(2500)) * time.Millisecond)
 		w.injectFault()
+		if w.remote != nil && w.rng.IntN(10) == 0 {
+			w.remote.injectFault()
+		}
 		w.check(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
 	}
 	if w.failure() != nil {
@@ -403,7 +410,11 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 		t.Configs = append(t.Configs, one)
 	}
 	set("min.insync.replicas", fmt.Sprint(k.minISR))
-	set("internal.segment.bytes", "20000")
+	if w.remote != nil {
+		w.remote.configure(k, set)
+	} else {
+		set("internal.segment.bytes", "20000")
+	}
 	if k.unclean {
 		set("unclean.leader.election.enable", "true")
 	}
@@ -537,6 +548,11 @@ func (w *world) notConverged() string {
 			}
 		}
 	}
+	if w.remote != nil {
+		if key := w.remote.garbage(); key != "" {
+			return "the store still has " + key
+		}
+	}
 	return ""
 }
 
@@ -554,11 +570,17 @@ func (w *world) checkFinal() {
 					w.fail(fmt.Errorf("census: %s on broker %d was not read", p, id))
 					return
 				}
+				if w.remote != nil && t.kind != nil {
+					if err := w.remote.complete(p, m); err != nil {
+						w.fail(err)
+						return
+					}
+				}
 				if first == nil {
 					first = m
 					continue
 				}
-				start := max(first.start, m.start)
+				start := max(first.start, m.start, w.remote.lostUpTo(p))
 				from := func(m *mirror) []entry {
 					i, _ := slices.BinarySearchFunc(m.entries, start, func(e entry, o int64) int {
 						return int(e.offset - o)
@@ -572,7 +594,7 @@ func (w *world) checkFinal() {
 			for i := range p.evidence {
 				v := &p.evidence[i]
 				if e, ok := first.at(v.offset); (!ok || e.id != v.id) && v.offset >= first.start &&
-					!p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) {
+					!p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) && !w.remote.skips(t.id, p.id, v.offset) {
 					w.fail(fmt.Errorf("census: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what,
 						v.low))
 				}

@@ -1,0 +1,77 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"path"
+	"slices"
+	"strconv"
+)
+
+// RemoteStorageURL returns remote.log.storage.url. The error does not repeat the value, which may contain a secret.
+func (b *Broker) RemoteStorageURL() (*url.URL, error) {
+	text := b.String("remote.log.storage.url")
+	u, err := url.Parse(text)
+	switch {
+	case text == "":
+		return nil, errors.New("must name the store when remote.log.storage.system.enable is true; " +
+			"Stele does not load Java plug-ins")
+	case err != nil || u.User != nil || u.RawQuery != "" || u.Fragment != "":
+		return nil, errors.New("must be a URL without credentials, query or fragment")
+	case u.Scheme == "file" && u.Host == "" && path.IsAbs(u.Path):
+		return u, nil
+	}
+	return nil, errors.New("must be file:///absolute/directory")
+}
+
+// checkRemoteStorage returns why remote.log.storage.url is invalid, or nil. A controller does not use the store.
+func (b *Broker) checkRemoteStorage() error {
+	switch enabled := b.Bool("remote.log.storage.system.enable"); {
+	case enabled && b.HasRole("broker"):
+		_, err := b.RemoteStorageURL()
+		return err
+	case !enabled && b.String("remote.log.storage.url") != "":
+		return errors.New("has no effect without remote.log.storage.system.enable=true")
+	}
+	return nil
+}
+
+// ValidateTiering checks a change of a topic's overrides against the rules of tiered storage (KIP-405, KIP-950 and
+// KIP-1241). before is nil for a new topic. It returns a *CrossError.
+func (l Layers) ValidateTiering(before, after map[string]string) error {
+	v := l.Topic(after)
+	fault := func(name, reason string) error {
+		text, _ := v.Text(name)
+		return &CrossError{name, text, reason}
+	}
+	const enable = "remote.storage.enable"
+	was := l.Topic(before).Bool(enable)
+	switch {
+	case !v.Bool(enable) && was && !v.Bool("remote.log.delete.on.disable"):
+		return fault(enable, "deletes the remote records and needs remote.log.delete.on.disable=true; "+
+			"to keep them readable, set remote.log.copy.disable=true instead")
+	case !v.Bool(enable):
+		return nil
+	case !was && !l.EffectiveBroker().Bool("remote.log.storage.system.enable"):
+		return fault(enable, "needs remote.log.storage.system.enable=true on all brokers and controllers")
+	case slices.Contains(v.List("cleanup.policy"), "compact"):
+		return fault(enable, "is not supported for compacted topics")
+	}
+	for _, unit := range [...]string{"ms", "bytes"} {
+		name := "local.retention." + unit
+		total, local, lag := v.Long("retention."+unit), v.Long(name), v.Long("remote.copy.lag."+unit)
+		switch {
+		case local == -2:
+			local = total
+		case total >= 0 && (local == -1 || local > total):
+			return fault(name, fmt.Sprintf("must not exceed retention.%s (%d)", unit, total))
+		case local != total && v.Bool("remote.log.copy.disable"):
+			return fault(name, "must be -2 or equal retention."+unit+" while remote.log.copy.disable is true")
+		}
+		if local >= 0 && lag > local {
+			return fault("remote.copy.lag."+unit, "must not exceed the local retention ("+strconv.FormatInt(local, 10)+")")
+		}
+	}
+	return nil
+}

@@ -1,0 +1,413 @@
+package tier
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/saturate"
+)
+
+// lead claims the manifest if necessary, then uploads the segments that are due. Retention and deletions run before
+// each upload, so that a backlog cannot delay them.
+func (w *worker) lead() error {
+	if err := w.m.writable(w.ctx); err != nil {
+		return err
+	}
+	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
+		return err
+	}
+	if w.owned == nil {
+		if err := w.claim(); err != nil {
+			return err
+		}
+	}
+	var uploaded *log.Sealed
+	for {
+		if err := w.expire(); err != nil {
+			return err
+		}
+		if _, err := w.offload(w.owned.remote()); err != nil {
+			return err
+		}
+		// A store that denies deletions must not stop uploads.
+		garbageErr := w.collectGarbage()
+		if w.owned == nil {
+			return garbageErr
+		}
+		var err error
+		if uploaded, err = w.upload(uploaded); err != nil || uploaded == nil {
+			return errors.Join(err, garbageErr)
+		}
+	}
+}
+
+// acquire reads the manifest and returns a copy that names this leader as the owner. A missing manifest yields
+// ErrNotFound.
+func (w *worker) acquire() (*Manifest, error) {
+	m, version, err := w.m.readManifest(w.ctx, w.id)
+	if w.version = version; err != nil {
+		return nil, err
+	}
+	if m.Owner.Compare(w.owner()) > 0 {
+		return nil, fmt.Errorf("%w: leader epoch %d of incarnation %d; this replica leads in epoch %d of incarnation %d",
+			ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
+	}
+	m = m.next()
+	m.Owner = w.owner()
+	return m, nil
+}
+
+func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role.LeaderEpoch} }
+
+// commit replaces the manifest. After an error the write may still take effect. The next claim finds out, and its own
+// write excludes one that is still in flight.
+func (w *worker) commit(next *Manifest) error {
+	w.owned = nil
+	if err := next.check(); err != nil {
+		return fmt.Errorf("refusing to write an invalid manifest: %w", err)
+	}
+	if _, err := w.history(); err != nil {
+		return err // next may be based on a log that was truncated since
+	}
+	if err := w.m.writable(w.ctx); err != nil {
+		return err
+	}
+	if err := w.m.requests.acquire(w.ctx); err != nil {
+		return err
+	}
+	defer w.m.requests.release()
+	version, err := w.m.bucket.Write(w.ctx, w.m.bucket.Key(w.id, manifestName), next, w.version)
+	if err != nil {
+		return err
+	}
+	w.owned, w.version = next, version
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.manifest = next; w.role.Duty == Leading {
+		w.claimedIn = w.role.LeaderEpoch
+	}
+	return nil
+}
+
+// claim fences earlier leaders and makes the manifest agree with this leader's log.
+func (w *worker) claim() error {
+	next, err := w.acquire()
+	if errors.Is(err, ErrNotFound) {
+		return w.create()
+	} else if err != nil {
+		return err
+	}
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(next.remote()) }); err != nil {
+		return err
+	}
+	c, v, err := w.view()
+	if err != nil {
+		return err
+	}
+	defer v.Release()
+	removed, lost, err := next.reconcile(historyOf(v), w.deletionDue(c), w.readPage)
+	if err != nil {
+		return err
+	}
+	if n := len(next.Entries); n > 0 && next.Entries[n-1].Partial && !(removed.empty() && lost.empty()) {
+		if next.Producers, err = v.ProducersAt(next.End(), nil); err != nil {
+			return err
+		}
+	}
+	if err := w.commit(next); err != nil {
+		return err
+	}
+	if !removed.empty() {
+		w.record(ledger.RemoteLogTruncated, removed, "the new leader's history differs")
+	}
+	if !lost.empty() {
+		w.record(ledger.RemoteRecordsLost, lost, "this replica had deleted its copy, and the remote log no longer has them")
+	}
+	if next.LogStart <= v.LogStartOffset {
+		return nil
+	}
+	err = w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("the remote log has no earlier records") })
+	if err != nil {
+		w.owned = nil
+	}
+	return err
+}
+
+// create writes the first manifest.
+func (w *worker) create() error {
+	h, err := w.history()
+	if err != nil {
+		return err
+	}
+	if h.logStart < h.localStart {
+		return fmt.Errorf("offsets %d to %d are only in the remote tier, but the store has no %s; check "+
+			"remote.log.storage.url, or give them up with DeleteRecords at offset %d",
+			h.logStart, h.localStart-1, w.m.bucket.Key(w.id, manifestName), h.localStart)
+	}
+	return w.commit(&Manifest{
+		Owner: w.owner(), Sequence: 1, LogStart: h.logStart, MaxProducerID: -1, Collected: w.m.o.Now().UnixMilli(),
+	})
+}
+
+// disable deletes the remote log of a topic that is no longer tiered (KIP-950). The manifest stays, as a fence.
+func (w *worker) disable() error {
+	if w.role.Duty == Elected {
+		w.replica.Lead(w.role)
+		return nil
+	}
+	if !w.m.o.Active() {
+		return errInactive // the setting may be out of date
+	}
+	err := w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("remote storage was disabled") })
+	if err != nil || w.role.Duty != Leading {
+		return err
+	}
+	if w.owned != nil {
+		return w.collectGarbage()
+	}
+	next, err := w.acquire()
+	if errors.Is(err, ErrNotFound) {
+		w.owned = &Manifest{Collected: math.MaxInt64} // nothing to delete, now or later
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
+		return err
+	}
+	c, v, err := w.view()
+	if err != nil {
+		return err
+	}
+	next.clear(v.LogStartOffset, w.deletionDue(c))
+	v.Release()
+	return w.commit(next)
+}
+
+// deletionDue returns when an object that is released now may be deleted.
+func (w *worker) deletionDue(c log.Config) int64 {
+	return w.m.o.Now().Add(saturate.Millis(c.FileDeleteDelayMs)).UnixMilli()
+}
+
+// readPage waits for a page.
+func (w *worker) readPage(page Entry) (entries []Entry, err error) {
+	err = await(w.ctx, func() error {
+		entries, err = w.page(page)
+		return err
+	})
+	return entries, err
+}
+
+// expire applies retention to both tiers, and commits a log start offset that retention or DeleteRecords has raised.
+// The log's own offset rises first, so that no reader is sent to a deleted object.
+func (w *worker) expire() error {
+	c, v, err := w.view()
+	if err != nil {
+		return err
+	}
+	start, hw := v.LogStartOffset, v.HighWatermark
+	segments, err := v.SegmentsFrom(max(w.owned.End(), start))
+	v.Release()
+	if err != nil {
+		return err
+	}
+	// Retention must not count what DeleteRecords has removed.
+	next := w.owned.next()
+	if err := next.expire(start, w.deletionDue(c), w.readPage); err != nil {
+		return err
+	}
+	if c.Cleanup.Deletes() {
+		now := w.m.o.Now().UnixMilli()
+		var tail []Entry
+		size := segments[len(segments)-1].Size
+		for _, s := range segments[:len(segments)-1] {
+			tail = append(tail, Entry{End: s.EndOffset, Size: s.Size, MaxTimestamp: s.LargestTimestamp, Uploaded: now})
+			size += s.Size
+		}
+		retained, err := next.retainedStart(retention{c.RetentionMs, c.RetentionBytes}, now, tail, size, w.readPage)
+		if err != nil {
+			return err
+		}
+		if retained > start && retained <= hw {
+			err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdvanceLogStart(retained, "retention") })
+			if err != nil {
+				return err
+			}
+			if err := next.expire(retained, w.deletionDue(c), w.readPage); err != nil {
+				return err
+			}
+		}
+	}
+	if next.LogStart == w.owned.LogStart {
+		return nil
+	}
+	return w.commit(next)
+}
+
+// upload copies the next segment and commits it. It returns nil if none is due. previous is the last result.
+func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
+	if due, err := w.uploadDue(); err != nil || !due {
+		return nil, err
+	}
+	if err := w.m.uploads.acquire(w.ctx); err != nil {
+		return nil, err
+	}
+	defer w.m.uploads.release()
+	_, v, err := w.view()
+	if err != nil {
+		return nil, err
+	}
+	if v.LogStartOffset > w.owned.LogStart {
+		v.Release()
+		w.Poke() // the log start offset must be committed first
+		return nil, nil
+	}
+	sealed, err := v.Sealed(w.owned.End(), previous)
+	v.Release()
+	if err != nil || sealed == nil {
+		return nil, w.localError(err)
+	}
+	defer sealed.Release()
+	for !w.m.copyQuota.take(sealed.Batches.Size(), w.m.Settings().CopyRate) {
+		if err := sleep(w.ctx, PollInterval); err != nil {
+			return nil, err
+		}
+	}
+	object, err := buildSegment(sealed)
+	if err != nil {
+		return nil, w.localError(err)
+	}
+	entry := object.entry
+	if entry.Object, err = w.put(entry.Start, segmentSuffix, object.body); err != nil {
+		return nil, err
+	}
+	entry.Uploaded = w.m.o.Now().UnixMilli()
+	next := w.owned.next()
+	next.add(entry, sealed.Epochs)
+	next.MaxProducerID = max(next.MaxProducerID, object.maxProducerID)
+	if len(next.Entries) > maxEntries {
+		name, err := w.put(next.Entries[0].Start, pageSuffix, BodyOf(Encode(next.Entries[:pageEntries])))
+		if err != nil {
+			return nil, err
+		}
+		next.page(pageEntries, name)
+	}
+	return sealed, w.commit(next)
+}
+
+// localError passes an error of the local log to the replica, which takes a corrupt log offline.
+func (w *worker) localError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return w.replica.Update(w.role, func(*log.Log) error { return err })
+}
+
+// uploadDue reports whether the next segment is sealed, stable and past the copy lag.
+func (w *worker) uploadDue() (bool, error) {
+	c := w.topicConfig()
+	_, v, err := w.view()
+	if err != nil {
+		return false, err
+	}
+	defer v.Release()
+	segments, err := v.SegmentsFrom(max(w.owned.End(), v.LogStartOffset))
+	if err != nil || c.CopyDisabled || len(segments) < 2 || segments[0].EndOffset > v.LastStableOffset {
+		return false, err
+	}
+	behind := int64(0)
+	for _, s := range segments[1:] {
+		behind += s.Size
+	}
+	age := w.m.o.Now().UnixMilli() - segments[0].LargestTimestamp
+	return c.CopyLagMs < 0 && c.CopyLagBytes < 0 || c.CopyLagMs == 0 || c.CopyLagMs > 0 && age >= c.CopyLagMs ||
+		c.CopyLagBytes >= 0 && behind >= c.CopyLagBytes, nil
+}
+
+// put stores an object under a new name. A retry gets another name, so a late write cannot replace its result.
+func (w *worker) put(start int64, suffix string, body Body) (name string, err error) {
+	if err := w.m.writable(w.ctx); err != nil {
+		return "", err
+	}
+	name = objectName(start, w.role.LeaderEpoch, suffix)
+	key := w.m.bucket.Key(w.id, name)
+	if err := w.m.bucket.Store.Put(w.ctx, key, body); err != nil {
+		return "", fmt.Errorf("upload %s: %w", key, err)
+	}
+	return name, nil
+}
+
+// collectGarbage deletes the released objects that are due, and looks for orphans when that is due.
+func (w *worker) collectGarbage() error {
+	now := w.m.o.Now().UnixMilli()
+	due := func(d Deletion) bool { return d.Due <= now }
+	var keys []string
+	for _, d := range w.owned.Pending {
+		if due(d) {
+			keys = append(keys, w.m.bucket.Key(w.id, d.Object))
+		}
+	}
+	list := len(w.owned.Pending)-len(keys) < maxPending/2 && now-w.owned.Collected >= w.m.o.OrphanInterval.Milliseconds()
+	if len(keys) == 0 && !list {
+		return nil
+	}
+	if err := w.m.writable(w.ctx); err != nil {
+		return err
+	}
+	next := w.owned.next()
+	next.Pending = slices.DeleteFunc(next.Pending, due)
+	if err := w.m.uploads.acquire(w.ctx); err != nil {
+		return err
+	}
+	err := w.m.bucket.deleteKeys(w.ctx, keys)
+	if err == nil && list {
+		err = w.releaseOrphans(next, time.UnixMilli(now))
+	}
+	w.m.uploads.release()
+	if err != nil {
+		return err
+	}
+	return w.commit(next)
+}
+
+// releaseOrphans lists the partition's objects and releases those that next does not reference. They need no minimum
+// age. This leader has no upload in progress, an earlier one can no longer commit, and a later one claims the manifest
+// before it uploads, which makes the commit of next fail.
+func (w *worker) releaseOrphans(next *Manifest, now time.Time) error {
+	c, v, err := w.view()
+	if err != nil {
+		return err
+	}
+	v.Release()
+	entries, err := w.m.bucket.Entries(w.ctx, w.id, next)
+	if err != nil {
+		return err
+	}
+	known := map[string]bool{}
+	for _, e := range append(entries, next.Pages...) {
+		known[e.Object] = true
+	}
+	for _, d := range next.Pending {
+		known[d.Object] = true
+	}
+	next.Collected = now.UnixMilli()
+	prefix, due := w.m.bucket.Key(w.id, ""), w.deletionDue(c)
+	err = w.m.bucket.Store.List(w.ctx, prefix, func(o Object) error {
+		name := strings.TrimPrefix(o.Key, prefix)
+		if !known[name] && (strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix) ||
+			strings.HasSuffix(name, tmpSuffix)) {
+			next.release(due, Entry{Object: name})
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("list %s: %w", prefix, err)
+	}
+	return nil
+}

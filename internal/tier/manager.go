@@ -1,0 +1,254 @@
+package tier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quota"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// Limits on concurrent work per broker. Uploads have their own, so that they cannot delay a new leader's claim.
+const (
+	maxUploads  = 10
+	maxRequests = 32
+)
+
+// Settings are a broker's dynamic settings.
+type Settings struct {
+	// Incarnation is remote.log.storage.incarnation.
+	Incarnation int64
+	// CopyRate and FetchRate are bytes per second to and from the store. math.MaxInt64 is unlimited.
+	CopyRate, FetchRate int64
+	// CacheBytes limits the disk cache of chunks.
+	CacheBytes int64
+	// FetchWait is the shortest wait of a Fetch for a download, and LookupTimeout the longest wait of ListOffsets.
+	FetchWait, LookupTimeout time.Duration
+	// SkipUploaded starts an empty follower after the last uploaded record (KIP-1023).
+	SkipUploaded bool
+}
+
+// Options configure a Manager. All fields are required.
+type Options struct {
+	Bucket Bucket
+	// FS and Dir hold the chunk cache, and the IDs of deleted topics until the store has their markers.
+	FS  vfs.FS
+	Dir string
+	// Interval is the time between a partition's rounds of upload and retention. OrphanInterval is the time between
+	// listings of its objects.
+	Interval, OrphanInterval time.Duration
+	// Settings returns the settings in a metadata image.
+	Settings func(*metadata.Image) Settings
+	// Active reports whether the broker is unfenced and its metadata is current. Otherwise it writes nothing remotely.
+	Active func() bool
+	// Now is the clock for retention and for the times in manifests.
+	Now    func() time.Time
+	Logger *slog.Logger
+}
+
+// Manager runs the remote tier of one broker's replicas. Apply must be called from one goroutine; other methods are
+// safe for concurrent use.
+type Manager struct {
+	o        Options
+	bucket   Bucket // with deadlines and counters
+	meter    *meter
+	image    atomic.Pointer[metadata.Image]
+	settings atomic.Pointer[Settings]
+
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	uploads, requests     slots
+	copyQuota, fetchQuota byteQuota
+	pages                 *cache[[]Entry]
+	trailers              *cache[*Trailer]
+	chunks                *chunkCache
+
+	probed  chan struct{} // closed when the store has passed the probe
+	deleted chan struct{} // signals new entries in deletions
+
+	mu          sync.Mutex
+	partitions  map[*Partition]bool
+	definitions map[kafka.UUID]*storedDefinition
+	deletions   map[kafka.UUID]bool // deleted topics; true once recorded in Dir
+	probeErr    error
+	failing     int  // tasks whose last attempt failed
+	reported    bool // a failure was reported since failing was 0
+	failures    quota.LogLimiter
+}
+
+// New returns a Manager. It does not wait for the store. Call Apply before Add.
+func New(o Options) *Manager {
+	m := &Manager{
+		o: o, meter: &meter{store: o.Bucket.Store}, uploads: make(slots, maxUploads), requests: make(slots, maxRequests),
+		probed: make(chan struct{}), deleted: make(chan struct{}, 1), partitions: map[*Partition]bool{},
+		definitions: map[kafka.UUID]*storedDefinition{}, deletions: map[kafka.UUID]bool{},
+		probeErr: errors.New("the store has not responded to the probe yet"),
+	}
+	m.bucket = Bucket{m.meter, o.Bucket.ClusterID}
+	m.ctx, m.cancel = context.WithCancel(context.Background())
+	m.settings.Store(new(o.Settings(metadata.EmptyImage())))
+	m.pages, m.trailers = newCache[[]Entry](m, documentCacheBytes), newCache[*Trailer](m, documentCacheBytes)
+	m.chunks = newChunkCache(m)
+	m.spawn(m.probe)
+	m.spawn(m.deleteTopics)
+	return m
+}
+
+// spawn runs f in a goroutine that Close waits for. It returns false after Close.
+func (m *Manager) spawn(f func()) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.ctx.Err() != nil {
+		return false
+	}
+	m.running.Go(f)
+	return true
+}
+
+// Close cancels all requests to the store and waits for the background work.
+func (m *Manager) Close() {
+	m.mu.Lock()
+	m.cancel()
+	m.mu.Unlock()
+	m.running.Wait()
+}
+
+// Apply takes the settings and topics of img, and starts deleting the objects of the topics that are no longer in it.
+// delta is the change that led to img, or nil.
+func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
+	previous := m.image.Swap(img)
+	everything := delta == nil || previous == nil || delta.Base() != previous
+	if everything || len(delta.Configs) > 0 {
+		m.settings.Store(new(m.o.Settings(img)))
+		m.chunks.resize()
+	}
+	if previous == nil {
+		return
+	}
+	if !everything {
+		for id, change := range delta.Topics {
+			if change.Removed {
+				m.topicDeleted(id)
+			}
+		}
+		return
+	}
+	for _, t := range previous.Topics().All() {
+		if _, ok := img.TopicByID(t.ID); !ok && img.Offset() > previous.Offset() {
+			m.topicDeleted(t.ID)
+		}
+	}
+}
+
+// Settings returns the current settings.
+func (m *Manager) Settings() Settings { return *m.settings.Load() }
+
+// SetDiskShort empties the disk cache while a log directory is short of space. Reads then use a small cache in memory.
+// Call it about once a second: it also returns to the disk after an error.
+func (m *Manager) SetDiskShort(short bool) {
+	m.chunks.short.Store(short)
+	m.chunks.resize()
+}
+
+// probe repeats Bucket.Probe until it succeeds.
+func (m *Manager) probe() {
+	task := task{m: m}
+	for {
+		err := m.bucket.Probe(m.ctx)
+		m.mu.Lock()
+		m.probeErr = err
+		m.mu.Unlock()
+		pause := task.finished(err, ledger.Entry{})
+		if err == nil {
+			close(m.probed)
+			return
+		}
+		if sleep(m.ctx, pause) != nil {
+			return
+		}
+	}
+}
+
+var (
+	// errInactive delays a task without counting as a failure.
+	errInactive = errors.New("the broker is fenced or has lost contact with the controller")
+	// ErrFenced means that a later leader or a restored cluster owns the remote log.
+	ErrFenced = errors.New("the remote log has a newer owner")
+)
+
+// writable returns nil if this broker may write to the store. It waits briefly for the first probe.
+func (m *Manager) writable(ctx context.Context) error {
+	if !m.o.Active() {
+		return errInactive
+	}
+	select {
+	case <-m.probed:
+		return nil
+	default:
+	}
+	timer := time.NewTimer(time.Second)
+	defer timer.Stop()
+	select {
+	case <-m.probed:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timer.C:
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.probeErr
+}
+
+// checkIncarnation returns ErrFenced if the cluster was replaced by a restore.
+func (m *Manager) checkIncarnation(ctx context.Context) error {
+	stored, err := m.bucket.Incarnation(ctx)
+	if own := m.Settings().Incarnation; err == nil && stored > own {
+		return fmt.Errorf("%w: it was restored to incarnation %d, and this cluster has "+
+			"remote.log.storage.incarnation=%d; stop this cluster", ErrFenced, stored, own)
+	}
+	return err
+}
+
+// Stats are a broker's counters since it started, and its current totals.
+type Stats struct {
+	Requests                       []RequestCount
+	UploadedBytes, DownloadedBytes int64
+	// CacheBytes is the size of the chunk cache, including downloads in progress.
+	CacheBytes int64
+	// RemoteBytes, LagBytes and LagSegments are the sums of Status over the partitions that this broker leads.
+	RemoteBytes, LagBytes, LagSegments int64
+	// Failing is the number of background tasks whose last attempt failed: one per partition, the probe and topic
+	// deletion.
+	Failing int
+}
+
+// Stats returns the current statistics.
+func (m *Manager) Stats() Stats {
+	m.mu.Lock()
+	partitions, failing := slices.Collect(maps.Keys(m.partitions)), m.failing
+	m.mu.Unlock()
+	s := Stats{
+		Requests: m.meter.counts(), UploadedBytes: m.meter.uploaded.Load(), DownloadedBytes: m.meter.downloaded.Load(),
+		CacheBytes: m.chunks.disk.size() + m.chunks.memory.size(), Failing: failing,
+	}
+	for _, p := range partitions {
+		status := p.Status()
+		s.RemoteBytes += status.RemoteBytes
+		s.LagBytes += status.LagBytes
+		s.LagSegments += status.LagSegments
+	}
+	return s
+}

@@ -1,0 +1,244 @@
+package tier
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
+)
+
+// ErrUnavailable matches the errors of reads from the remote tier. They are retriable, and never affect the local log.
+var ErrUnavailable = errors.New("the remote tier cannot be read")
+
+// unavailable hides the cause from errors.As, so that it cannot pass for a local failure.
+func unavailable(err error) error { return fmt.Errorf("%w: %s", ErrUnavailable, err.Error()) }
+
+// readAheadChunks is how many chunks are downloaded ahead of a sequential reader.
+const readAheadChunks = 8
+
+// Query is a read of remote records. Its fields have the meaning of the arguments of log.View.Read.
+type Query struct {
+	Offset, Bound int64
+	MaxBytes      int
+	MinOneBatch   bool
+}
+
+// Records is the result of a read. It must be released, which invalidates Data.
+type Records struct {
+	// Offset is where the read took place. It exceeds the requested offset after a gap. If it is local, Data is empty
+	// and the caller continues in the local log.
+	Offset int64
+	Data   log.Data
+	// Aborted has the aborted transactions that may overlap Data, sorted by first offset.
+	Aborted []log.AbortedTxn
+
+	chunk    *openChunk
+	finished bool
+}
+
+// Release frees the cache entry. It is idempotent.
+func (r *Records) Release() {
+	if r.chunk != nil {
+		r.chunk.close(r.finished)
+		r.chunk, r.Data = nil, log.Data{}
+	}
+}
+
+// Read returns records from q.Offset, which is in [v.LogStartOffset, v.LocalLogStartOffset). It never waits for the
+// store: it returns ErrPending and downloads in the background. Other errors match ErrUnavailable.
+func (p *Partition) Read(v *log.View, q Query) (*Records, error) {
+	r := &Records{Offset: q.Offset}
+	for r.Offset < min(q.Bound, v.LocalLogStartOffset) && (q.MaxBytes > 0 || q.MinOneBatch) {
+		m, end, err := p.covering(v, r.Offset)
+		if err != nil {
+			return nil, err
+		}
+		e, t, err := p.segmentAt(m, r.Offset, false)
+		if err != nil {
+			return nil, err
+		}
+		if chunks := t.chunksFrom(r.Offset); len(chunks) > 0 && chunks[0].Start < e.End {
+			q.Offset, q.Bound = r.Offset, min(q.Bound, end, e.End)
+			return r, p.readChunk(r, q, m, e, t, chunks[0], min(end, v.LocalLogStartOffset))
+		}
+		r.Offset = min(e.End, end, v.LocalLogStartOffset) // compacted before the topic was tiered, or lost
+	}
+	return r, nil
+}
+
+// readChunk fills r from one chunk, and reads ahead up to the offset aheadTo if the reader is sequential.
+func (p *Partition) readChunk(r *Records, q Query, m *Manifest, e Entry, t *Trailer, c Chunk, aheadTo int64) error {
+	chunk, err := p.m.chunks.get(p, e, c, false)
+	p.mu.Lock()
+	sequential := c.Start > 0 && slices.Contains(p.chunkEnds[:], c.Start)
+	p.mu.Unlock()
+	if sequential {
+		p.readAhead(m, c.End, aheadTo)
+	}
+	if err != nil {
+		return err
+	}
+	position, first, err := chunk.locate(q.Offset)
+	end := chunk.size
+	if err == nil && q.Bound < c.End {
+		end, _, err = chunk.locate(q.Bound)
+	}
+	if err != nil {
+		chunk.close(true)
+		return p.m.chunks.diskFailed(err)
+	}
+	length := int(min(end-position, int64(q.MaxBytes)))
+	if q.MinOneBatch {
+		length = max(length, first)
+	}
+	if length < first || position+int64(first) > end || first == 0 {
+		chunk.close(false)
+		return nil
+	}
+	r.chunk, r.finished = chunk, position+int64(length) == end
+	r.Data = log.Data{File: chunk.file, Position: position, Length: length, FirstBatchSize: first}
+	for _, a := range t.Aborted {
+		if a.Last >= q.Offset && a.First < min(c.End, q.Bound) {
+			r.Aborted = append(r.Aborted, log.AbortedTxn{ProducerID: a.ProducerID, FirstOffset: a.First})
+		}
+	}
+	slices.SortStableFunc(r.Aborted, func(a, b log.AbortedTxn) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if r.finished && !slices.Contains(p.chunkEnds[:], c.End) {
+		p.chunkEnds[p.nextEnd], p.nextEnd = c.End, (p.nextEnd+1)%len(p.chunkEnds)
+	}
+	return nil
+}
+
+// readAhead starts the downloads of the chunks in [from, to), as far as their trailers are cached.
+func (p *Partition) readAhead(m *Manifest, from, to int64) {
+	for range readAheadChunks {
+		if from >= to {
+			return
+		}
+		e, t, err := p.segmentAt(m, from, true)
+		if err != nil {
+			return
+		}
+		chunks := t.chunksFrom(from)
+		if from = e.End; len(chunks) > 0 {
+			_, _ = p.m.chunks.get(p, e, chunks[0], true) // the reader gets any error when it arrives
+			from = min(from, chunks[0].End)
+		}
+	}
+}
+
+// reloadState tracks a reader's request for a newer manifest.
+type reloadState struct {
+	running  chan struct{} // nil unless a reload is in progress
+	finished time.Time
+	err      error
+}
+
+// covering returns a manifest that has offset, and the offset up to which it agrees with v.
+func (p *Partition) covering(v *log.View, offset int64) (m *Manifest, end int64, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if m = p.manifest; m != nil && offset >= m.LogStart {
+		if end, ok := m.remote().CommonEnd(v.Epochs, v.EndOffset); ok && offset < end {
+			return m, end, nil
+		}
+	}
+	r := &p.reload
+	if r.running == nil && time.Since(r.finished) < errorLifetime {
+		if r.err != nil {
+			return nil, 0, unavailable(r.err)
+		}
+		if m == nil || m.Owner.LeaderEpoch < p.role.LeaderEpoch || offset >= m.End() {
+			return nil, 0, ErrPending // the leader is about to change it
+		}
+		return nil, 0, unavailable(fmt.Errorf("the manifest does not have offset %d of this replica's log", offset))
+	}
+	if r.running == nil {
+		done := make(chan struct{})
+		if !p.m.spawn(func() {
+			_, err := p.refresh(p.m.ctx)
+			p.mu.Lock()
+			p.reload = reloadState{finished: time.Now(), err: err}
+			p.mu.Unlock()
+			close(done)
+			p.replica.Wake()
+		}) {
+			return nil, 0, unavailable(p.m.ctx.Err())
+		}
+		r.running = done
+	}
+	return nil, 0, pendingError{r.running}
+}
+
+// segmentAt returns the entry that contains offset, and its trailer without the producer state.
+func (p *Partition) segmentAt(m *Manifest, offset int64, ahead bool) (Entry, *Trailer, error) {
+	e, err := m.find(offset, p.page)
+	if err != nil {
+		return e, nil, err
+	}
+	t, err := p.trailer(e, ahead)
+	return e, t, err
+}
+
+func (p *Partition) trailer(e Entry, ahead bool) (*Trailer, error) {
+	if e.Lost() {
+		return &Trailer{}, nil
+	}
+	return p.m.trailers.value(load[*Trailer]{
+		key: p.m.bucket.Key(p.id, e.Object), size: min(e.TrailerSize, documentCacheBytes/16), ahead: ahead,
+		done: p.replica.Wake,
+		run: func(ctx context.Context) (*Trailer, error) {
+			t, err := p.m.bucket.Trailer(ctx, p.id, e)
+			if err != nil {
+				return nil, p.loadFailed(ctx, e, err)
+			}
+			t.Producers, t.Epochs = nil, nil
+			return t, nil
+		},
+	})
+}
+
+// pageBytes is about the memory of a decoded page.
+const pageBytes = pageEntries * 112
+
+// page is a pageReader that does not wait.
+func (p *Partition) page(page Entry) ([]Entry, error) {
+	return p.m.pages.value(load[[]Entry]{
+		key: fmt.Sprint(p.m.bucket.Key(p.id, page.Object), "@", page.Start), size: pageBytes, done: p.replica.Wake,
+		run: func(ctx context.Context) ([]Entry, error) {
+			entries, err := p.m.bucket.Page(ctx, p.id, page)
+			if err != nil {
+				return nil, p.loadFailed(ctx, page, err)
+			}
+			return entries, nil
+		},
+	})
+}
+
+// loadFailed returns the error for a failed download of e. If the object is missing or corrupt, it reloads the manifest,
+// and reports an event if that still references the object.
+func (p *Partition) loadFailed(ctx context.Context, e Entry, err error) error {
+	if !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrCorrupt) {
+		return unavailable(err)
+	}
+	m, reloadErr := p.refresh(ctx)
+	if reloadErr != nil {
+		return unavailable(errors.Join(err, reloadErr))
+	}
+	referenced := slices.ContainsFunc(m.Pages, func(page Entry) bool { return page.Object == e.Object })
+	if offset := max(e.Start, m.LogStart); !referenced && offset < m.End() {
+		now, findErr := m.find(offset, func(page Entry) ([]Entry, error) { return p.m.bucket.Page(ctx, p.id, page) })
+		referenced = findErr == nil && now.Object == e.Object
+	}
+	if referenced {
+		p.record(ledger.RemoteObjectDamaged, offsetRange{e.Start, e.End}, err.Error())
+	}
+	return unavailable(err)
+}

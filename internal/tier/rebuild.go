@@ -1,0 +1,162 @@
+package tier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
+	"github.com/stelelog/stele/internal/record"
+)
+
+// State is what a replica needs to continue a log at Remote.End; see log.Log.StartAfterRemote.
+type State struct {
+	Remote log.Remote
+	// Producers is the producer snapshot at Remote.End.
+	Producers []byte
+	// aborted has the aborted transactions among those open at Remote.End. It is nil if their outcomes are lost.
+	aborted []AbortedTxn
+}
+
+// StateFrom reads the manifest and returns the state at the first segment boundary at or above offset. The caller must
+// verify that its source has the same leader epoch at Remote.End-1.
+func (p *Partition) StateFrom(ctx context.Context, offset int64) (*State, error) {
+	m, _, err := p.m.readManifest(ctx, p.id)
+	if err != nil {
+		return nil, err
+	}
+	if offset <= m.LogStart || offset > m.End() {
+		return nil, fmt.Errorf("the remote log has offsets %d to %d, but offset %d is needed", m.LogStart, m.End()-1,
+			offset-1)
+	}
+	return p.stateFrom(ctx, m, offset)
+}
+
+func (p *Partition) stateFrom(ctx context.Context, m *Manifest, offset int64) (*State, error) {
+	read := func(page Entry) ([]Entry, error) { return p.m.bucket.Page(ctx, p.id, page) }
+	e, err := m.find(offset-1, read)
+	for err == nil && e.Partial && e.End < m.End() {
+		e, err = m.find(e.End, read)
+	}
+	if err != nil {
+		return nil, err
+	}
+	s := &State{Remote: m.remote(), Producers: m.Producers}
+	s.Remote.End, s.Remote.Epochs = e.End, s.Remote.Epochs.TruncateFromEnd(e.End)
+	if !e.Lost() {
+		t, err := p.m.bucket.Trailer(ctx, p.id, e)
+		if err != nil {
+			return nil, err
+		}
+		if s.aborted = append([]AbortedTxn{}, t.Aborted...); !e.Partial {
+			s.Producers = t.Producers
+		}
+	}
+	if _, err := producer.ParseSnapshot(s.Producers); err != nil {
+		return nil, fmt.Errorf("%w: producer state at offset %d: %w", ErrCorrupt, e.End, err)
+	}
+	return s, nil
+}
+
+// markers returns the markers of the transactions that are open at Remote.End. They were all completed, because only
+// stable records are uploaded, so their coordinators will not send the markers again.
+func (s *State) markers() (all []record.EndTxnMarker) {
+	table, _ := producer.ParseSnapshot(s.Producers) // validated by stateFrom
+	for _, open := range table.Open {
+		st := table.ByID[open.ProducerID]
+		aborted := s.aborted == nil || slices.ContainsFunc(s.aborted, func(t AbortedTxn) bool {
+			return t.ProducerID == open.ProducerID && t.First == open.First
+		})
+		all = append(all, record.EndTxnMarker{
+			Commit: !aborted, ProducerID: st.ID, ProducerEpoch: st.Epoch, CoordinatorEpoch: max(st.CoordinatorEpoch, 0),
+		})
+	}
+	return all
+}
+
+// electedWait is how long an uncleanly elected leader that has records waits for the store.
+const electedWait = 30 * time.Second
+
+// takeOver lets an Elected replica lead once it has continued the remote log or knows that it cannot. An empty replica
+// waits indefinitely, because its first append would replace the whole remote log.
+func (w *worker) takeOver() error {
+	h, err := w.history()
+	if err != nil {
+		return err
+	}
+	empty, deadline := h.end == h.logStart, w.electedAt.Add(electedWait)
+	if !empty {
+		var cancel context.CancelFunc
+		w.ctx, cancel = context.WithDeadline(w.ctx, deadline)
+		defer cancel()
+	}
+	if err = w.continueRemote(); err == nil || !empty && !time.Now().Before(deadline) {
+		w.replica.Lead(w.role)
+	}
+	return err
+}
+
+// continueRemote moves the log to the end of the remote log if it is a prefix of it.
+func (w *worker) continueRemote() error {
+	if err := w.m.writable(w.ctx); err != nil {
+		return err
+	}
+	m, err := w.acquire()
+	if errors.Is(err, ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	// Fence the previous leader first, or it could upload past the offset at which this one continues.
+	if err := w.commit(m); err != nil {
+		return err
+	}
+	r := m.remote()
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(r) }); err != nil {
+		return err
+	}
+	h, err := w.history()
+	if err != nil {
+		return err
+	}
+	common, ok := r.CommonEnd(h.epochs, h.end)
+	isPrefix := h.end == h.logStart || h.end <= r.Start || ok && common == h.end
+	if !isPrefix || h.end > r.End {
+		return nil
+	}
+	if last, ok := r.Epochs.Latest(); ok && last.Epoch > w.role.LeaderEpoch {
+		return fmt.Errorf("the remote log has records of leader epoch %d, above the current epoch %d; a restore must "+
+			"start with a higher one", last.Epoch, w.role.LeaderEpoch)
+	}
+	s := &State{Remote: r, Producers: producer.FormatSnapshot(&producer.Table{})}
+	if r.Start < r.End {
+		if s, err = w.stateFrom(w.ctx, m, r.End); err != nil {
+			return err
+		}
+	}
+	s.Remote.Start = max(r.Start, h.logStart)
+	s.Remote.Epochs = s.Remote.Epochs.Range(s.Remote.Start, r.End)
+	err = w.replica.Update(w.role, func(l *log.Log) error {
+		if h.end < r.End {
+			if err := l.StartAfterRemote(s.Remote, s.Producers, "continuing at the end of the remote log"); err != nil {
+				return err
+			}
+		}
+		for _, marker := range s.markers() {
+			batch := record.NewEndTxnBatch(marker, w.m.o.Now().UnixMilli())
+			_, err := l.AppendAsLeader(batch, w.role.LeaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator})
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err == nil && h.end < r.End {
+		w.record(ledger.RemoteLogContinued, offsetRange{h.end, r.End}, "the new leader did not have these offsets")
+	}
+	return err
+}

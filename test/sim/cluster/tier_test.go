@@ -1,0 +1,536 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// The guarantees of TestClusterSim hold for tiered topics while the store fails, hangs, loses responses and applies
+// writes late. The checks in remoteTier hold after every write to the store (B-125, B-140).
+func TestTierSim(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(400))
+	first, n := number("SEED", 1), number("SEEDS", 1)
+	total := map[string]int{}
+	for i := range n {
+		seed := uint64(first + i)
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			var w *world
+			synctest.Test(t, func(*testing.T) {
+				w = newTieredWorld(seed)
+				w.run()
+			})
+			if w.err != nil {
+				file := filepath.Join(os.TempDir(), fmt.Sprintf("tier-sim-%d.log", seed))
+				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)
+				t.Fatalf("seed %d: %v\nlog lines are in %s\nagain: SEED=%d SEEDS=1 go test ./test/sim/cluster -run TestTierSim",
+					seed, w.err, file, seed)
+			}
+			w.remote.seen["unclean elections"] = w.decided.unclean
+			w.remote.seen["rebuilds"] = w.lines.count("the earlier records are in the remote tier")
+			w.remote.seen["continuations"] = w.lines.count("continuing at the end of the remote log")
+			t.Logf("seed %d: %v", seed, w.remote.seen)
+			for what, count := range w.remote.seen {
+				total[what] += count
+			}
+		})
+	}
+	t.Logf("%d seeds: %v", n, total)
+	required := []string{"uploads", "deleted objects", "remote reads", "rebuilds"}
+	if n >= 20 {
+		required = append(required, "fenced writes", "truncations", "continuations")
+	}
+	for _, what := range required {
+		if total[what] == 0 && !t.Failed() {
+			t.Errorf("no %s were seen", what)
+		}
+	}
+}
+
+// remoteTier is the store of a tiered world, and what its checks remember. world.mu guards it.
+type remoteTier struct {
+	w      *world
+	bucket tier.Bucket // without faults
+	rng    *rand.Rand
+	faults map[int]*storeFault // by host
+	logs   map[*partitionState]*remoteLog
+	seen   map[string]int
+}
+
+// remoteLog is the committed manifest of one partition.
+type remoteLog struct {
+	manifest   *tier.Manifest
+	referenced map[string]bool
+	highest    int64        // the highest end ever
+	lost       []tier.Entry // every lost range ever
+}
+
+// storeFault affects a share of one host's requests.
+type storeFault struct {
+	kind    int
+	percent int
+}
+
+const (
+	storeRejects      = iota // an error, and no effect
+	storeHangs               // no response, and no effect
+	storeLosesReply          // an error after the effect
+	storeWritesLate          // an error, and the effect up to 20 s later
+	storePausesWriter        // the request leaves up to 20 s late, even if it was cancelled, as in a paused process
+	storeFaultKinds
+)
+
+var errStore = errors.New("503 from the simulated store")
+
+func newTieredWorld(seed uint64) *world {
+	w := newWorld(seed, newCoverage())
+	disk := vfs.NewMem()
+	if err := disk.MkdirAll("/bucket", 0o755); err != nil {
+		panic(err)
+	}
+	w.remote = &remoteTier{
+		w: w, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
+		rng: rand.New(rand.NewPCG(seed, 0x7132)), faults: map[int]*storeFault{},
+		logs: map[*partitionState]*remoteLog{}, seen: map[string]int{},
+	}
+	w.settings = []string{
+		"remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket",
+		"remote.log.manager.task.interval.ms=2000", "remote.log.manager.orphan.check.interval.ms=40000",
+		"remote.log.index.file.cache.total.size.bytes=500000",
+		fmt.Sprint("follower.fetch.last.tiered.offset.enable=", seed%2 == 0),
+	}
+	return w
+}
+
+// configure adds the settings of a tiered topic.
+func (r *remoteTier) configure(k *topicKind, set func(name, value string)) {
+	set("remote.storage.enable", "true")
+	set("internal.segment.bytes", "1000")
+	set("local.retention.bytes", fmt.Sprint(r.w.seed%3*1000))
+	if k.name == "ledger" {
+		set("retention.bytes", "20000")
+	}
+}
+
+// injectFault makes the store fail for one host or for all.
+func (r *remoteTier) injectFault() {
+	w := r.w
+	f := &storeFault{kind: w.rng.IntN(storeFaultKinds), percent: []int{20, 50, 100}[w.rng.IntN(3)]}
+	d, only := w.upTo([]time.Duration{10 * time.Second, 45 * time.Second}[w.rng.IntN(5)/4]), w.rng.IntN(len(w.hosts)+2)
+	w.lines.logf("store fault %d for %d%% of the requests of node %d (0 or 5: all) for %s", f.kind, f.percent, only, d)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, h := range w.hosts {
+		if h.id == only || only < 1 || only > len(w.hosts) {
+			r.faults[h.id] = f
+		}
+	}
+	w.after(d, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		for id, active := range r.faults {
+			if active == f {
+				delete(r.faults, id)
+			}
+		}
+	})
+}
+
+// storeClient is one process's connection to the store.
+type storeClient struct {
+	*remoteTier
+	l *process
+}
+
+// store returns the process's store, or nil if the world has none.
+func (l *process) store() tier.Store {
+	if l.h.w.remote == nil {
+		return nil
+	}
+	return storeClient{l.h.w.remote, l}
+}
+
+// request applies effect under world.mu, subject to the host's faults.
+func (c storeClient) request(ctx context.Context, write bool, effect func() error) error {
+	w := c.w
+	if c.l.h.now() != c.l {
+		return errStore // the process is dead
+	}
+	w.mu.Lock()
+	kind, latency, late := -1, time.Duration(1+c.rng.IntN(40))*time.Millisecond, time.Duration(c.rng.Int64N(20e9))
+	if f := c.faults[c.l.h.id]; f != nil && c.rng.IntN(100) < f.percent {
+		kind = f.kind
+	}
+	w.mu.Unlock()
+	apply := func() error {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return effect()
+	}
+	time.Sleep(latency)
+	switch {
+	case kind == storeHangs:
+		<-ctx.Done()
+		return ctx.Err()
+	case kind == storeRejects:
+		return errStore
+	case kind == storeLosesReply:
+		_ = apply()
+		return errStore
+	case kind == storeWritesLate && write:
+		w.after(late, func() { _ = apply() })
+		return errStore
+	case kind == storePausesWriter && write:
+		select {
+		case <-time.After(late):
+		case <-c.l.ctx.Done():
+		}
+	}
+	return apply()
+}
+
+func (c storeClient) Put(ctx context.Context, key string, body tier.Body) error {
+	data, err := io.ReadAll(io.NewSectionReader(body, 0, body.Size))
+	if err != nil {
+		return err
+	}
+	body.ReaderAt = bytes.NewReader(data)
+	return c.request(ctx, true, func() error {
+		if _, _, err := c.bucket.Store.Get(context.Background(), key); err == nil {
+			c.w.failLocked(fmt.Errorf("node %d overwrites %s", c.l.h.id, key))
+		}
+		return c.bucket.Store.Put(context.Background(), key, body)
+	})
+}
+
+func (c storeClient) PutIf(ctx context.Context, key string, data []byte, expected tier.Version) (tier.Version, error) {
+	written := make(chan tier.Version, 1)
+	err := c.request(ctx, true, func() error {
+		version, err := c.bucket.Store.PutIf(context.Background(), key, data, expected)
+		written <- version
+		if p := c.partitionOf(key); p != nil && errors.Is(err, tier.ErrConflict) {
+			c.seen["fenced writes"]++
+		} else if p != nil && err == nil {
+			if err := c.committed(p); err != nil {
+				c.w.failLocked(fmt.Errorf("manifest of %s by node %d: %w", p, c.l.h.id, err))
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return tier.Absent, err
+	}
+	return <-written, nil
+}
+
+func (c storeClient) Get(ctx context.Context, key string) (data []byte, version tier.Version, err error) {
+	err = c.request(ctx, false, func() error {
+		data, version, err = c.bucket.Store.Get(ctx, key)
+		return err
+	})
+	return data, version, err
+}
+
+func (c storeClient) GetRange(ctx context.Context, key string, position, length int64) (r io.ReadCloser, err error) {
+	err = c.request(ctx, false, func() error {
+		r, err = c.bucket.Store.GetRange(ctx, key, position, length)
+		return err
+	})
+	return r, err
+}
+
+func (c storeClient) List(ctx context.Context, prefix string, visit func(tier.Object) error) error {
+	var all []tier.Object
+	err := c.request(ctx, false, func() error {
+		all = c.list(prefix)
+		return nil
+	})
+	for i := 0; err == nil && i < len(all); i++ {
+		err = visit(all[i])
+	}
+	return err
+}
+
+func (c storeClient) Delete(ctx context.Context, keys []string) error {
+	return c.request(ctx, true, func() error {
+		for _, key := range keys {
+			p, name := c.partitionOf(key), filepath.Base(key)
+			if p == nil {
+				continue
+			}
+			if c.seen["deleted objects"]++; name == "manifest" || c.log(p).referenced[name] {
+				c.w.failLocked(fmt.Errorf("node %d deletes %s, which %s needs", c.l.h.id, name, p))
+			}
+		}
+		return c.bucket.Store.Delete(context.Background(), keys)
+	})
+}
+
+func (r *remoteTier) list(prefix string) (all []tier.Object) {
+	_ = r.bucket.Store.List(context.Background(), prefix, func(o tier.Object) error { // cannot fail in memory
+		all = append(all, o)
+		return nil
+	})
+	return all
+}
+
+// partitionOf returns the partition to which a key belongs, or nil if there is none or its topic was deleted.
+func (r *remoteTier) partitionOf(key string) *partitionState {
+	parts := strings.Split(key, "/")
+	id, err := kafka.ParseUUID(parts[1])
+	if err != nil {
+		return nil
+	}
+	if err := r.w.decided.follow(); err != nil {
+		r.w.failLocked(err)
+	}
+	if t := r.w.decided.topics[id]; t != nil && !t.deleted {
+		return t.partitions[int32(parts[2][0]-'0')]
+	}
+	return nil
+}
+
+func (r *remoteTier) log(p *partitionState) *remoteLog {
+	if r.logs[p] == nil {
+		r.logs[p] = &remoteLog{manifest: &tier.Manifest{}}
+	}
+	return r.logs[p]
+}
+
+// committed checks a new manifest against its predecessor, and its new objects against the replicas.
+func (r *remoteTier) committed(p *partitionState) error {
+	ctx, id, l := context.Background(), kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}, r.log(p)
+	m, _, err := r.bucket.Manifest(ctx, id)
+	if err != nil {
+		return err
+	}
+	entries, err := r.bucket.Entries(ctx, id, m)
+	if err != nil {
+		return err
+	}
+	old, before := l.manifest, l.referenced
+	l.manifest, l.referenced, l.highest = m, map[string]bool{}, max(l.highest, m.End())
+	if m.Owner.Compare(old.Owner) < 0 || m.Sequence != old.Sequence+1 {
+		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
+	}
+	if m.End() < old.End() && old.End() > old.LogStart {
+		r.seen["truncations"]++
+		r.w.lines.logf("the remote log of %s is truncated from %d to %d", p, old.End(), m.End())
+		if err := r.mayTruncate(p, old, m); err != nil {
+			return err
+		}
+	}
+	for _, page := range m.Pages {
+		l.referenced[page.Object] = true
+	}
+	for _, e := range entries {
+		l.referenced[e.Object] = true
+		switch {
+		case e.Lost() && !slices.Contains(l.lost, e):
+			r.seen["lost ranges"]++
+			if l.lost = append(l.lost, e); r.seen["truncations"] == 0 && len(p.uncleanIn) == 0 && r.w.eligible {
+				return fmt.Errorf("offsets %d to %d are lost without an unclean election", e.Start, e.End)
+			}
+		case !e.Lost() && !before[e.Object]:
+			r.seen["uploads"]++
+			if err := r.checkObject(p, id, e); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// mayTruncate checks that uploaded records are removed only after a loss, and never by a leader that had none.
+func (r *remoteTier) mayTruncate(p *partitionState, old, m *tier.Manifest) error {
+	if m.End() == 0 && old.End() > 200 && old.LogStart == 0 {
+		return fmt.Errorf("all %d uploaded records are removed", old.End())
+	}
+	last := old.Epochs[len(old.Epochs)-1].Epoch
+	lostData := slices.ContainsFunc(r.w.hosts, func(h *host) bool { return !h.lost(p.topic.kind.flush).IsZero() })
+	if !p.uncleanBetween(last, m.Owner.LeaderEpoch) && !lostData {
+		return fmt.Errorf("the end moves back from %d to %d after clean elections", old.End(), m.End())
+	}
+	return nil
+}
+
+// checkObject checks that an entry's object has exactly its records.
+func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e tier.Entry) error {
+	t, err := r.bucket.Trailer(context.Background(), id, e)
+	if err != nil {
+		return err
+	}
+	var raw bytes.Buffer
+	for _, c := range t.Chunks {
+		if err := r.bucket.Chunk(context.Background(), id, e, c, &raw); err != nil {
+			return err
+		}
+	}
+	found, err := r.records(p, raw.Bytes(), e.Start)
+	if err == nil && (int64(len(found)) != e.End-e.Start || found[0].offset != e.Start) {
+		return fmt.Errorf("%s has %d records for offsets %d to %d", e.Object, len(found), e.Start, e.End)
+	}
+	return err
+}
+
+// records returns the records of raw from an offset on, after comparing them with those of the replicas (P4).
+func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found []entry, err error) {
+	err = readBatches(raw, true, func(b *readBatch) error {
+		for _, rec := range b.records {
+			if old, seen := r.w.checker.truth[recordKey{p, rec.offset, b.epoch}]; seen && old.id != rec.id {
+				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.offset, b.epoch, rec.id,
+					old.id)
+			}
+			if rec.offset >= from {
+				found = append(found, entry{offset: rec.offset, id: rec.id, crc: b.crc, epoch: b.epoch})
+			}
+		}
+		return nil
+	})
+	return found, err
+}
+
+// checkReplica checks that a replica has deleted only uploaded segments, and has moved its log start offset only for a
+// reason.
+func (r *remoteTier) checkReplica(p *partitionState, pos core.Positions) error {
+	l := r.log(p)
+	if pos.LocalLogStart > max(pos.LogStart, l.highest) {
+		return fmt.Errorf("the local log starts at %d, and the remote log has never ended above %d", pos.LocalLogStart,
+			l.highest)
+	}
+	if p.topic.name == "orders" && pos.LogStart > 0 {
+		return fmt.Errorf("the log starts at %d, and no record was deleted", pos.LogStart)
+	}
+	return nil
+}
+
+// skips reports whether a consumer may skip an offset, because it was lost.
+func (r *remoteTier) skips(topic kafka.UUID, partition int32, from int64) bool {
+	if r == nil {
+		return false
+	}
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	p := r.w.partition(topic, partition)
+	return p != nil && slices.ContainsFunc(r.log(p).lost, func(e tier.Entry) bool { return e.Start <= from && from < e.End })
+}
+
+// lostUpTo returns the end of a partition's last lost range, or 0. Some replicas may still have such records.
+func (r *remoteTier) lostUpTo(p *partitionState) (end int64) {
+	if r == nil {
+		return 0
+	}
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	for _, e := range r.log(p).lost {
+		end = max(end, e.End)
+	}
+	return end
+}
+
+// fetch reads committed records from any replica, as a consumer.
+func (r *remoteTier) fetch(h *host, p *partitionState, offset int64) (found []entry, err error) {
+	n := h.node()
+	if n == nil || n.Replicas() == nil {
+		return nil, errNoLeader
+	}
+	res := n.Replicas().Fetch(context.Background(), replica.FetchRequest{
+		ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20, MaxWait: 3 * time.Second,
+		Partitions: []replica.FetchPartition{{
+			TopicID: p.topic.id, Partition: p.id, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, FetchOffset: offset,
+			MaxBytes: 1 << 20,
+		}},
+	})
+	defer res.Release()
+	raw, err := res.Partitions[0].Records.ReadAll(nil)
+	if err = errors.Join(err, res.Partitions[0].Err); err != nil {
+		return nil, err
+	}
+	skips := r.skips(p.topic.id, p.id, offset)
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	found, wrong := r.records(p, raw, offset)
+	if wrong == nil && len(found) > 0 && found[0].offset != offset && !skips {
+		wrong = fmt.Errorf("offset %d was given for %d", found[0].offset, offset)
+	}
+	if wrong != nil {
+		r.w.failLocked(fmt.Errorf("remote read of %s on node %d: %w", p, h.id, wrong))
+	}
+	return found, wrong
+}
+
+// readRandomly reads remote records from random replicas until the load ends.
+func (r *remoteTier) readRandomly() {
+	w, c := r.w, r.w.newClient("history", 70)
+	for c.rest(w.load, time.Second) {
+		k, h := w.kinds[c.rng.IntN(len(w.kinds))], w.hosts[c.anyNode()-1]
+		w.mu.Lock()
+		p := w.decided.names[k.name].partitions[int32(c.rng.IntN(k.partitions))]
+		w.mu.Unlock()
+		if p == nil {
+			continue
+		}
+		one := w.replicaAt(h.id, p.topic.id, p.id)
+		if one == nil {
+			continue
+		}
+		if pos := one.Positions(); pos.LogStart < pos.LocalLogStart {
+			found, _ := r.fetch(h, p, pos.LogStart+c.rng.Int64N(pos.LocalLogStart-pos.LogStart))
+			w.mu.Lock()
+			r.seen["remote reads"] += min(len(found), 1)
+			w.mu.Unlock()
+		}
+	}
+}
+
+// complete prepends the remote records to the mirror of a converged replica, so that the final census covers them.
+func (r *remoteTier) complete(p *partitionState, m *mirror) error {
+	var remote []entry
+	start := m.p.Positions().LogStart
+	for offset, failures := start, 0; offset < m.start; {
+		found, err := r.fetch(m.l.h, p, offset)
+		if now := m.p.Positions().LogStart; now > offset { // retention
+			remote, start, offset = nil, now, now
+		} else if len(found) > 0 {
+			remote, offset = append(remote, found...), found[len(found)-1].offset+1
+		} else if err == nil && r.skips(p.topic.id, p.id, offset) {
+			offset++
+		} else if failures++; failures > 40 {
+			return fmt.Errorf("census: offset %d of %s cannot be read on node %d: %v", offset, p, m.l.h.id, err)
+		} else {
+			time.Sleep(time.Second)
+		}
+	}
+	remote = slices.DeleteFunc(remote, func(e entry) bool { return e.offset >= m.start })
+	m.entries, m.start = append(remote, m.entries...), min(start, m.start)
+	return nil
+}
+
+// garbage returns an object that should have been deleted, or "".
+func (r *remoteTier) garbage() string {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	for _, o := range r.list(clusterID + "/") {
+		if p, name := r.partitionOf(o.Key), filepath.Base(o.Key); p != nil && name != "manifest" && !r.log(p).referenced[name] {
+			return o.Key
+		}
+	}
+	return ""
+}
