@@ -45,6 +45,7 @@ const (
 	Denied          Kind = "denied"            // a client was denied access or failed to authenticate
 	Security        Kind = "security"          // a node's certificates or credentials changed, expire or were rejected
 	Throttle        Kind = "throttle"          // a client exceeded a quota
+	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 )
 
 // Kinds lists all kinds.
@@ -52,7 +53,7 @@ func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security, Throttle,
+		Security, Throttle, Tier,
 	}
 }
 

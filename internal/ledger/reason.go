@@ -219,6 +219,13 @@ var descriptions = map[Reason]string{
 	NoAllowACL:    "no ACL allows it",
 	DenyACL:       "an ACL denies it",
 	ACLsNotLoaded: "this node has not loaded the ACLs yet, and allows only super.users",
+
+	RemoteStoreFailed:    "tiered storage failed; retrying, and keeping local segments until they are uploaded",
+	RemoteStoreRecovered: "tiered storage has recovered",
+	RemoteLogContinued:   "new leader continues at the end of the remote log",
+	RemoteLogTruncated:   "remote log truncated: the leader does not have these records",
+	RemoteRecordsLost:    "records are in neither tier; consumers skip them",
+	RemoteObjectDamaged:  "remote object is missing or corrupt; restore it, or skip it with DeleteRecords",
 }
 
 // levels has the log level of each reason above info.
@@ -230,6 +237,9 @@ var levels = map[Reason]slog.Level{
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
 	ReloadRejected: slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
 	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
+
+	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
+	RemoteObjectDamaged: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.
