@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // Explanation is the state of a consumer group with a diagnosis.
@@ -77,6 +78,9 @@ type PartitionExplanation struct {
 	Recent          int64 `json:"recentRecords"`
 	RecentElsewhere int64 `json:"recentRecordsElsewhere"`
 
+	// Tier is nil unless the partition is tiered.
+	Tier *wire.TierPartition `json:"tier,omitempty"`
+
 	Finding string `json:"finding"`
 	Verdict string `json:"verdict"`
 	Advice  string `json:"advice,omitempty"`
@@ -86,7 +90,7 @@ type PartitionExplanation struct {
 	topicGone bool
 	problem   string // partition error from Metadata
 	retention retentionPolicy
-	size      int64 // bytes on the leader; -1 if unknown
+	size      int64 // bytes on the leader and in the remote tier; -1 if unknown
 }
 
 // Seconds is a duration that is encoded in JSON as seconds.
@@ -293,6 +297,10 @@ func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now 
 		}
 		_ = all.Wait()
 	}
+	var tiered map[kafka.TopicPartition]*wire.TierPartition
+	if slices.ContainsFunc(topics, func(name string) bool { return retentionFrom(configs, name).tiered }) {
+		tiered = tieredPartitions(ctx, client, topics...)
+	}
 	var reads errgroup.Group
 	reads.SetLimit(8)
 	for i := range x.Partitions {
@@ -320,6 +328,7 @@ func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now 
 				p.size = held.Size
 			}
 		})
+		p.addTier(tiered[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}])
 		for _, d := range producers[p.Topic].Partitions[p.Partition].ActiveProducers {
 			if from := d.CurrentTxnStartOffset; from >= 0 &&
 				(p.OpenTransactionFrom < 0 || from < p.OpenTransactionFrom) {
@@ -397,8 +406,8 @@ func (x *Explanation) nameTransactions(ctx context.Context, adm *kadm.Client) {
 
 // retentionPolicy holds a topic's retention settings. -1 means unlimited.
 type retentionPolicy struct {
-	deletes   bool
-	ms, bytes int64
+	deletes, tiered bool
+	ms, bytes       int64
 }
 
 func retentionFrom(configs kadm.ResourceConfigs, topic string) retentionPolicy {
@@ -412,6 +421,8 @@ func retentionFrom(configs kadm.ResourceConfigs, topic string) retentionPolicy {
 		switch config.Key {
 		case "cleanup.policy":
 			r.deletes = strings.Contains(value, "delete")
+		case "remote.storage.enable":
+			r.tiered = value == "true"
 		case "retention.ms":
 			r.ms = parseOr(value, -1)
 		case "retention.bytes":

@@ -50,7 +50,7 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 	x.Events, x.Remarks = []*ledger.Event{}, []Remark{}
 	byTopic := map[string][]*ledger.Event{}
 	for _, e := range events {
-		ofNode := e.Topic == "" && (e.Kind == ledger.Disk || e.Kind == ledger.BrokerChange)
+		ofNode := e.Topic == "" && (e.Kind == ledger.Disk || e.Kind == ledger.BrokerChange || e.Kind == ledger.Tier)
 		if e.Group != x.Group && (e.Group != "" ||
 			!ofNode && !read[kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}]) {
 			continue
@@ -71,6 +71,7 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 			return e.Kind == ledger.OffsetRemoved && Concerns(e, at)
 		})
 		x.remarkOnResets(p, clients)
+		x.remarkOnTier(p)
 	}
 	x.remarkOnMembers()
 	x.remarkOnDisks()
@@ -106,7 +107,7 @@ func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string
 			"%s: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
 			name, e.Actor, offset, fetch.LogStart, fetch.LogEnd, why)
 	}
-	if e := p.last(ledger.CommitMovedBack); e != nil {
+	if e := p.last(ledger.CommitMovedBack); e != nil && e.Reason != ledger.OffsetRestored {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
 		x.addRemark(e,
 			"unless this followed a reset or truncation, look for a seek in the application or a reset-offsets command",

@@ -170,6 +170,7 @@ func (p *PartitionExplanation) diagnose(members bool) {
 		return
 	}
 	p.diagnoseProgress(members)
+	p.diagnoseTier()
 }
 
 // diagnosePosition sets a finding and returns true if the committed offset is missing, invalid or cannot be checked.

@@ -12,7 +12,11 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // AwaitPartitions waits up to three seconds until each topic has the wanted number of partitions with leaders. The
@@ -48,6 +52,8 @@ type Partition struct {
 	LogStartOffset int64   `json:"logStartOffset"`
 	HighWatermark  int64   `json:"highWatermark"`
 	Error          string  `json:"error,omitempty"`
+	// Tier is nil unless the partition is tiered and its leader responded.
+	Tier *wire.TierPartition `json:"tier,omitempty"`
 }
 
 // Config is a setting with the source of its value.
@@ -70,8 +76,8 @@ type Topic struct {
 }
 
 // DescribeTopic describes a topic. It fails if the topic does not exist; unavailable leaders are reported in Missing.
-func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, error) {
-	what := "describe topic " + topic
+func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic, error) {
+	what, adm := "describe topic "+topic, kadm.NewClient(client)
 	details, err := adm.ListTopicsWithInternal(ctx, topic)
 	if err != nil {
 		return Topic{}, WrapError(what, err)
@@ -101,11 +107,15 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, 
 			}
 		}
 	}
+	var tiered map[kafka.TopicPartition]*wire.TierPartition
+	if effective["remote.storage.enable"] == "true" {
+		tiered = tieredPartitions(ctx, client, topic)
+	}
 	for _, p := range detail.Partitions.Sorted() {
 		partition := Partition{
 			Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
 			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1,
-			HighWatermark: -1,
+			HighWatermark: -1, Tier: tiered[kafka.TopicPartition{Topic: topic, Partition: p.Partition}],
 		}
 		_, responded := ends.Lookup(topic, p.Partition)
 		switch minISR, _ := strconv.Atoi(effective["min.insync.replicas"]); {
@@ -115,6 +125,9 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, 
 			partition.Error = fmt.Sprintf("its leader, broker %d, does not respond", p.Leader)
 		case len(p.ISR) < min(minISR, len(p.Replicas)):
 			partition.Error = "too few in sync: writes with acks=all are rejected"
+		}
+		if partition.Error == "" && partition.Tier != nil {
+			partition.Error = partition.Tier.Error
 		}
 		if start, ok := starts.Lookup(topic, p.Partition); ok && start.Err == nil {
 			partition.LogStartOffset = start.Offset

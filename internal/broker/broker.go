@@ -219,6 +219,9 @@ func (b *Broker) MetadataLag() time.Duration { return time.Since(*b.observer.cur
 
 // publish runs on the observer's goroutine.
 func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
+	if image.FirstProducerID() != b.Image().FirstProducerID() { // restored partitions may know the earlier IDs
+		b.producers.abandonBelow(image.NextProducerID())
+	}
 	if b.opts.Publish != nil {
 		if err := b.opts.Publish(image, delta); err != nil {
 			return fatalf("applying the metadata image at offset %d: %v", image.Offset(), err)

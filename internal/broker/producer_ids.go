@@ -19,6 +19,7 @@ type producerIDs struct {
 	mu       sync.Mutex
 	next     int64
 	end      int64         // exclusive
+	floor    int64         // blocks that start below it are abandoned
 	fetching chan struct{} // closed when the in-flight allocation ends
 }
 
@@ -74,6 +75,15 @@ func (p *producerIDs) take() (int64, bool) {
 	return p.next - 1, true
 }
 
+// abandonBelow drops the current block, and one that is being allocated, if it starts below floor.
+func (p *producerIDs) abandonBelow(floor int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.floor = floor; p.next < floor {
+		p.next = p.end
+	}
+}
+
 // Wait returns immediately if IDs are available. Otherwise it starts or joins an allocation, which may fail.
 func (p *producerIDs) Wait(ctx context.Context) error {
 	p.mu.Lock()
@@ -88,7 +98,7 @@ func (p *producerIDs) Wait(ctx context.Context) error {
 		p.mu.Unlock()
 		start, count, err := p.allocate(ctx)
 		p.mu.Lock()
-		if err == nil {
+		if err == nil && start >= p.floor {
 			p.next, p.end = start, start+int64(count)
 		}
 		p.fetching = nil

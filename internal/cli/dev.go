@@ -25,6 +25,7 @@ type devOptions struct {
 	dataDir string
 	port    int
 	set     []string
+	tiered  bool
 }
 
 // devStep is the port distance between nodes. devMetrics is the distance from a node's client port to its metrics port.
@@ -57,6 +58,7 @@ These commands are read from standard input:
 
 ` + devHelp,
 		Example: `  stele dev
+  stele dev --tiered
   stele dev --nodes 5 --port 19092
   (sleep 5; echo kill 2; sleep 5; echo start 2; sleep 5; echo quit) | stele dev`,
 		Args: cobra.NoArgs,
@@ -67,6 +69,7 @@ These commands are read from standard input:
 	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-dev", "directory for data, settings and logs")
 	flags.IntVarP(&o.port, "port", "p", 9092, "client port of the first node; each further node adds 10")
 	flags.StringArrayVarP(&o.set, "set", "s", nil, "setting name=value of every node; may be repeated")
+	flags.BoolVar(&o.tiered, "tiered", false, "enable tiered storage, with the directory remote in --data-dir as the store")
 	return cmd
 }
 
@@ -104,6 +107,9 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 		return err
 	}
 	o.dataDir = dir
+	if err := o.enableTiering(); err != nil {
+		return err
+	}
 	c := &devCluster{e: e, o: o}
 	for id := 1; id <= o.nodes; id++ {
 		c.nodes = append(c.nodes, &devNode{c: c, id: id, port: o.port + (id-1)*devStep})

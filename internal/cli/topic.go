@@ -158,9 +158,8 @@ func newTopicDescribe(e *env) *cobra.Command {
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				adm := kadm.NewClient(client)
 				return describeEach(e, topics, e.showTopic, func(topic string) (admin.Topic, error) {
-					view, err := admin.DescribeTopic(ctx, adm, topic)
+					view, err := admin.DescribeTopic(ctx, client, topic)
 					e.incomplete(view.Missing...)
 					return view, err
 				})
@@ -179,6 +178,10 @@ func (e *env) showTopic(view admin.Topic) error {
 		header: []string{"  PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE", "LOG START", "HIGH WATERMARK"},
 	}
 	trouble := slices.ContainsFunc(view.Partitions, func(p admin.Partition) bool { return p.Error != "" })
+	tiered := slices.ContainsFunc(view.Partitions, func(p admin.Partition) bool { return p.Tier != nil })
+	if tiered {
+		t.header = append(t.header, tierHeader...)
+	}
 	if trouble {
 		t.header = append(t.header, "ERROR")
 	}
@@ -187,6 +190,9 @@ func (e *env) showTopic(view admin.Topic) error {
 			fmt.Sprintf("  %d", p.Partition), display.Number(int64(p.Leader)), display.Number(int64(p.LeaderEpoch)),
 			display.Text(display.IDs(p.Replicas)), display.Text(display.IDs(p.ISR)),
 			display.Text(display.IDs(p.Offline)), display.Number(p.LogStartOffset), display.Number(p.HighWatermark),
+		}
+		if tiered {
+			row = append(row, tierCells(p.Tier)...)
 		}
 		if trouble {
 			row = append(row, display.Text(p.Error))

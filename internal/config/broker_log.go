@@ -114,6 +114,12 @@ var tierDefs = []Def{
 	{Name: "remote.log.storage.manager.class.name", Type: String, Support: tierPlugin, Doc: "Java class; not used."},
 	{Name: "remote.log.storage.manager.class.path", Type: String, Support: tierPlugin, Doc: "Java class path; not used."},
 	{Name: "remote.log.storage.manager.impl.prefix", Type: String, Default: new("rsm.config."), Support: tierPlugin, Doc: "Prefix of settings for the storage manager."},
+	{Name: "remote.log.storage.s3.endpoint", Type: String, Doc: "URL of an S3-compatible server, as `https://host:port`. Default: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or Amazon S3."},
+	{Name: "remote.log.storage.s3.region", Type: String, Doc: "Region of the bucket. Default: AWS_REGION, AWS_DEFAULT_REGION or the result of GetBucketLocation."},
+	{Name: "remote.log.storage.s3.sse", Type: String, Default: new("default"), Check: oneOf("default", "AES256", "aws:kms"), Doc: "Server-side encryption to request for each object. `default` leaves it to the bucket."},
+	{Name: "remote.log.storage.s3.sse.kms.key.id", Type: String, Doc: "ID or ARN of the KMS key for remote.log.storage.s3.sse=aws:kms. Default: the key that AWS manages."},
+	{Name: "remote.log.storage.snapshot.credentials.enable", Type: Boolean, Default: new("false"), Doc: "Include SCRAM credentials and sensitive cluster-wide settings in cluster snapshots. Anyone who can read the store can then attack the passwords offline."},
+	{Name: "remote.log.storage.snapshot.interval.ms", Type: Long, Default: new("300000"), Check: atLeast(100), Doc: "Interval at which changed topics, settings, ACLs, quotas and committed offsets are saved to the store for a restore."},
 	{Name: "remote.log.storage.system.enable", Type: Boolean, Default: new("false"), Doc: "Allow topics to keep older segments in remote storage."},
-	{Name: "remote.log.storage.url", Type: String, Doc: "The store for tiered topics: file:///directory, which all brokers must share."},
+	{Name: "remote.log.storage.url", Type: String, Doc: "The store for tiered topics: s3://bucket/prefix, or file:///directory if all brokers share it."},
 }

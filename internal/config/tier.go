@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"net/url"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // RemoteStorageURL returns remote.log.storage.url. The error does not repeat the value, which may contain a secret.
@@ -21,8 +23,34 @@ func (b *Broker) RemoteStorageURL() (*url.URL, error) {
 		return nil, errors.New("must be a URL without credentials, query or fragment")
 	case u.Scheme == "file" && u.Host == "" && path.IsAbs(u.Path):
 		return u, nil
+	case u.Scheme == "s3" && bucketName.MatchString(u.Host):
+		return u, nil
 	}
-	return nil, errors.New("must be file:///absolute/directory")
+	return nil, errors.New("must be s3://bucket, s3://bucket/prefix or file:///absolute/directory")
+}
+
+var bucketName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{1,61}[A-Za-z0-9]$`)
+
+// checkS3 returns the first invalid S3 setting and the reason, or nil. The error does not repeat the value.
+func (b *Broker) checkS3() (name string, err error) {
+	const prefix = "remote.log.storage.s3."
+	for _, name := range [...]string{"endpoint", "region", "sse", "sse.kms.key.id"} {
+		if value := b.String(prefix + name); value != "" && value != "default" && b.HasRole("broker") &&
+			!strings.HasPrefix(b.String("remote.log.storage.url"), "s3:") {
+			return prefix + name, errors.New("has no effect unless remote.log.storage.url is an s3:// URL")
+		}
+	}
+	if b.String(prefix+"sse.kms.key.id") != "" && b.String(prefix+"sse") != "aws:kms" {
+		return prefix + "sse.kms.key.id", errors.New("needs " + prefix + "sse=aws:kms")
+	}
+	if text := b.String(prefix + "endpoint"); text != "" {
+		u, err := url.Parse(text)
+		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" ||
+			strings.TrimSuffix(text, "/") != u.Scheme+"://"+u.Host {
+			return prefix + "endpoint", errors.New("must be http://host[:port] or https://host[:port]")
+		}
+	}
+	return "", nil
 }
 
 // checkRemoteStorage returns why remote.log.storage.url is invalid, or nil. A controller does not use the store.

@@ -21,7 +21,7 @@ func (c *Controller) AllocateProducerIDs(at At, req *kmsg.AllocateProducerIDsReq
 	if _, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch); err != nil {
 		return failed(err)
 	}
-	start := o.img.NextProducerID()
+	start := max(o.img.NextProducerID(), o.img.FirstProducerID())
 	o.add(&metadata.ProducerIDsRecord{
 		BrokerID: req.BrokerID, BrokerEpoch: req.BrokerEpoch, NextProducerID: start + ProducerIDBlock,
 	})

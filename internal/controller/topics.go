@@ -30,12 +30,22 @@ type CreatedTopic struct {
 }
 
 // CreateTopicsReply holds the CreateTopics results, with duplicate and reserved names last.
-type CreateTopicsReply struct{ Topics []CreatedTopic }
+type CreateTopicsReply struct {
+	Topics []CreatedTopic
+	// Users and ProducerIDsIssued are set only by RestoreTopics.
+	Users             []string
+	ProducerIDsIssued bool
+}
 
 // CreateTopics creates the valid topics in one atomic batch. The caller must remove unauthorized topics first.
 func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
-	o := c.begin(at)
-	var reply CreateTopicsReply
+	return c.begin(at).createTopics(req, nil, CreateTopicsReply{})
+}
+
+// createTopics adds the results to reply. restored has the identities of the topics that do not get new ones.
+func (o *op) createTopics(
+	req *kmsg.CreateTopicsRequest, restored map[string]TopicIdentity, reply CreateTopicsReply,
+) Result {
 	var rejected []CreatedTopic
 	count, reported := map[string]int{}, map[string]bool{}
 	total := 0
@@ -67,7 +77,7 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 				Err: errorf(ErrInvalidRequest, "topic %s cannot be created", t.Topic),
 			})
 		default:
-			out, err := o.createOne(t)
+			out, err := o.createOne(t, restored)
 			if err != nil {
 				out = CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: err}
 			}
@@ -81,13 +91,13 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	if c.createsCoordinatorTopic(req) {
+	if o.c.createsCoordinatorTopic(req) {
 		return o.result(true, reply)
 	}
 	return o.boundedResult(reply)
 }
 
-func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) {
+func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]TopicIdentity) (CreatedTopic, *Error) {
 	if err := o.checkName(t.Topic); err != nil {
 		return CreatedTopic{}, err
 	}
@@ -102,7 +112,13 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 	if err := o.charge(len(partitions)); err != nil {
 		return CreatedTopic{}, err
 	}
-	id := o.c.newTopicID()
+	identity, ok := restored[t.Topic]
+	if !ok {
+		identity.ID = o.c.newTopicID()
+	} else if err := o.checkIdentity(identity); err != nil {
+		return CreatedTopic{}, err
+	}
+	id := identity.ID
 	o.noteMetricName(t.Topic)
 	o.add(&metadata.TopicRecord{Name: t.Topic, TopicID: id})
 	o.add(recs...)
@@ -111,7 +127,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 	}
 	batch := make([]metadata.Record, 0, len(partitions))
 	for i, replicas := range partitions {
-		batch = append(batch, o.newPartition(id, int32(i), replicas))
+		rec := o.newPartition(id, int32(i), replicas)
+		rec.LeaderEpoch = identity.LeaderEpoch
+		batch = append(batch, rec)
 	}
 	o.add(batch...)
 	c, img := o.c, o.c.img

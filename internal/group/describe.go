@@ -124,7 +124,7 @@ func (s *Shard) groupIDs(now time.Time) []string {
 		s.group(now, id) // restores the group from its record if needed
 	}
 	ids := sortedKeys(s.soft.groups)
-	for _, id := range s.groupsWithOffsets() {
+	for _, id := range s.GroupsWithOffsets() {
 		if s.soft.groups[id] == nil {
 			ids = append(ids, id)
 		}

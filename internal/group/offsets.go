@@ -361,7 +361,7 @@ func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 	for _, t := range topics {
 		deleted[t.Topic] = append(deleted[t.Topic], t.TopicID)
 	}
-	for _, group := range s.groupsWithOffsets() {
+	for _, group := range s.GroupsWithOffsets() {
 		for _, tp := range s.partitionsOf(group) {
 			ids, ok := deleted[tp.Topic]
 			if !ok {
@@ -377,7 +377,8 @@ func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 	return fx
 }
 
-func (s *Shard) groupsWithOffsets() []string {
+// GroupsWithOffsets lists the groups that have a stored or pending offset, in order.
+func (s *Shard) GroupsWithOffsets() []string {
 	groups := sortedKeys(s.replicated.offsets)
 	for group := range s.replicated.open {
 		if _, ok := s.replicated.offsets[group]; !ok {

@@ -51,6 +51,7 @@ const (
 const (
 	CommitWithoutEpoch Reason = "commit-without-epoch"
 	LowerCommit        Reason = "lower-commit"
+	OffsetRestored     Reason = "offset-restored"
 	OffsetExpired      Reason = "offset-expired"
 	OffsetDeleted      Reason = "offset-deleted"
 	GroupDeleted       Reason = "group-deleted"
@@ -222,6 +223,8 @@ var descriptions = map[Reason]string{
 
 	RemoteStoreFailed:    "tiered storage failed; retrying, and keeping local segments until they are uploaded",
 	RemoteStoreRecovered: "tiered storage has recovered",
+	TopicRestored:        "topic restored from the remote tier",
+	OffsetRestored:       "the committed offset was beyond the end of the restored partition",
 	RemoteLogContinued:   "new leader continues at the end of the remote log",
 	RemoteLogTruncated:   "remote log truncated: the leader does not have these records",
 	RemoteRecordsLost:    "records are in neither tier; consumers skip them",

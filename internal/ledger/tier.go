@@ -8,6 +8,7 @@ const (
 	RemoteLogTruncated   Reason = "remote-log-truncated"
 	RemoteRecordsLost    Reason = "remote-records-lost"
 	RemoteObjectDamaged  Reason = "remote-object-damaged"
+	TopicRestored        Reason = "topic-restored"
 )
 
 // TierInfo describes a change to the remote offsets [From, To) of a partition. Both are 0 in an event about the store.

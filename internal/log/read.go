@@ -184,6 +184,18 @@ type Found struct {
 	Epoch             int32 // leader epoch of the batch, or -1
 }
 
+// TimestampAt returns the largest timestamp (Unix ms) of the local batch that contains offset, or -1 if there is none or
+// it cannot be read.
+func (v *View) TimestampAt(offset int64) int64 {
+	if v.usable() != nil || offset < v.LocalLogStartOffset {
+		return -1
+	}
+	if b, ok, err := v.locate(v.list.find(offset), offset); err == nil && ok {
+		return b.maxTimestamp
+	}
+	return -1
+}
+
 // OffsetForTime returns the first record in [LocalLogStartOffset, bound) with a timestamp of at least ts (Unix ms).
 func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
 	if err := v.usable(); err != nil {

@@ -1,10 +1,24 @@
 package metadata
 
-import "strings"
+import (
+	"strconv"
+	"strings"
+)
 
 // Tiered reports whether a topic has remote.storage.enable=true (KIP-405). Kafka stores the value as it was written,
 // and parses it without regard to case or surrounding space.
 func (i *Image) Tiered(topic string) bool {
 	value, _ := i.ConfigValue(ConfigResource{Type: ResourceTopic, Name: topic}, "remote.storage.enable")
 	return strings.EqualFold(strings.TrimSpace(value), "true")
+}
+
+// IncarnationSetting is the cluster-wide setting that counts the restores from the remote tier.
+const IncarnationSetting = "remote.log.storage.incarnation"
+
+// FirstProducerID returns the lowest producer ID that the cluster may allocate. Each incarnation has its own range of
+// 2^40 IDs, so a restored cluster repeats none, even if it was issued just before the loss and is recorded nowhere.
+func (i *Image) FirstProducerID() int64 {
+	value, _ := i.ConfigValue(ConfigResource{Type: ResourceBroker}, IncarnationSetting)
+	incarnation, _ := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
+	return min(max(incarnation, 0), 1<<22) << 40
 }

@@ -354,13 +354,14 @@ func (n *Node) Ready(ctx context.Context) error {
 	close(n.serving)
 	n.brokerAPI.Open(server.Node{
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas,
-		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
+		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel, Tier: n.tier,
 		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
 		CheckSecurity: n.checkSecurityChange,
 	})
 	if n.config.Bool("ledger.topic.enable") {
 		n.startLedgerWriter()
 	}
+	n.startSnapshots()
 	n.readiness.Met(readyStarted)
 	return nil
 }

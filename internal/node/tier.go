@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"time"
@@ -11,16 +12,28 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/tier"
+	"github.com/stelelog/stele/internal/tier/s3"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// openStore returns the store that remote.log.storage.url names. It sends no request.
-func openStore(c *config.Broker, fsys vfs.FS) (tier.Store, error) {
+// OpenStore returns the store that remote.log.storage.url names. It sends no request.
+func OpenStore(c *config.Broker, fsys vfs.FS) (tier.Store, error) {
 	u, err := c.RemoteStorageURL()
 	if err != nil {
 		return nil, fmt.Errorf("remote.log.storage.url %w", err)
 	}
-	return tier.NewDirectory(fsys, u.Path), nil
+	if u.Scheme == "file" {
+		return tier.NewDirectory(fsys, u.Path), nil
+	}
+	store, err := s3.New(s3.Options{
+		Bucket: u.Host, Prefix: u.Path, Endpoint: c.String("remote.log.storage.s3.endpoint"),
+		Region: c.String("remote.log.storage.s3.region"), Encryption: c.String("remote.log.storage.s3.sse"),
+		KMSKeyID: c.String("remote.log.storage.s3.sse.kms.key.id"),
+	})
+	if err != nil {
+		return nil, fmt.Errorf("remote.log.storage.url: %w", err)
+	}
+	return store, nil
 }
 
 // openTier creates the tier manager if tiered storage is enabled. The caller registers closeTier.
@@ -31,7 +44,7 @@ func (n *Node) openTier() error {
 	store := n.opts.Store
 	if store == nil {
 		var err error
-		if store, err = openStore(n.config, n.fs); err != nil {
+		if store, err = OpenStore(n.config, n.fs); err != nil {
 			return err
 		}
 	}
@@ -49,6 +62,31 @@ func (n *Node) openTier() error {
 		Active:         n.sessionCurrent, Now: now, Logger: n.logger,
 	})
 	return nil
+}
+
+// startSnapshots starts the cluster snapshots if tiered storage is enabled.
+func (n *Node) startSnapshots() {
+	if n.tier == nil {
+		return
+	}
+	n.tier.StartSnapshots(tier.SnapshotOptions{
+		BrokerID: n.id, Interval: n.config.Duration("remote.log.storage.snapshot.interval.ms"),
+		Credentials: n.config.Bool("remote.log.storage.snapshot.credentials.enable"),
+		Offsets: func(ctx context.Context, partition int32) (offsets []tier.CommittedOffset, err error) {
+			groups, err := n.groups.AllOffsets(ctx, partition)
+			for _, g := range groups {
+				for _, t := range g.Topics {
+					for _, p := range t.Partitions {
+						offsets = append(offsets, tier.CommittedOffset{
+							Group: g.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition, Offset: p.Offset,
+							LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
+						})
+					}
+				}
+			}
+			return offsets, err
+		},
+	})
 }
 
 // closeTier stops all remote work. It must run before the replicas close.

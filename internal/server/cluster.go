@@ -18,7 +18,7 @@ const (
 )
 
 // describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
-// tagged field wire.TagLedger.
+// tagged field wire.TagLedger, and the state of tiered storage in wire.TagTier.
 func (a *brokerAPI) describeCluster(
 	r *network.Request, req *kmsg.DescribeClusterRequest,
 ) *kmsg.DescribeClusterResponse {
@@ -39,6 +39,13 @@ func (a *brokerAPI) describeCluster(
 			return resp
 		}
 		resp.UnknownTags.Set(wire.TagLedger, page)
+	}
+	if requested := wire.TierField(&req.UnknownTags); requested != nil {
+		status, err := a.describeTier(r, requested)
+		if resp.ErrorCode = errorCode(err); err != nil {
+			return resp
+		}
+		resp.UnknownTags.Set(wire.TagTier, status)
 	}
 	image := a.image()
 	resp.ClusterID = a.ClusterID

@@ -10,12 +10,16 @@ import (
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // createTopics creates topics. v5 returns the effective settings and v7 the topic ids. Unauthorized topics come last in
 // the response.
 func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
+	if field := wire.RestoreField(&req.UnknownTags); field != nil {
+		return a.restoreTopics(r, field)
+	}
 	allowed := *req
 	var denied []kmsg.CreateTopicsRequestTopic
 	allowed.Topics, denied = partition(req.Topics, func(t kmsg.CreateTopicsRequestTopic) bool {

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -25,6 +26,7 @@ type Node struct {
 	Config    *config.Broker
 	Broker    *broker.Broker
 	Replicas  *replica.Manager
+	Tier      *tier.Manager // nil without tiered storage
 	Groups    *coordinator.Runtime
 	Txns      *coordinator.Transactions
 	Txn       *broker.TxnChannel

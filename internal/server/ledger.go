@@ -114,6 +114,7 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 				done(t.ErrorCode, ledger.TopicCreated, t.Topic, nil, ledger.AdminInfo{})
 			}
 		}
+		recordRestore(r, resp)
 	case *kmsg.CreatePartitionsResponse:
 		for _, t := range resp.Topics {
 			if !r.Msg.(*kmsg.CreatePartitionsRequest).ValidateOnly {

@@ -83,6 +83,8 @@ type Manager struct {
 	definitions map[kafka.UUID]*storedDefinition
 	deletions   map[kafka.UUID]bool // deleted topics; true once recorded in Dir
 	probeErr    error
+	snapshotErr error
+	snapshotAt  time.Time
 	failing     int  // tasks whose last attempt failed
 	reported    bool // a failure was reported since failing was 0
 	failures    quota.LogLimiter

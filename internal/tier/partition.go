@@ -70,6 +70,7 @@ type Partition struct {
 	manifest  *Manifest          // the latest one seen, or nil
 	claimedIn int32              // the leader epoch in which this replica claimed manifest, or -1
 	reload    reloadState
+	failure   error // of the last round
 	// chunkEnds has the end offsets of recently finished chunks, which identify sequential readers.
 	chunkEnds [16]int64
 	nextEnd   int
@@ -161,6 +162,7 @@ func (p *Partition) run(ctx context.Context) {
 		case <-timer.C:
 		}
 		err := w.round(ctx)
+		p.noteOutcome(err)
 		pause := task.finished(err, p.event())
 		switch {
 		case err == nil:

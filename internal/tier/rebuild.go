@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/producer"
@@ -33,11 +34,11 @@ func (p *Partition) StateFrom(ctx context.Context, offset int64) (*State, error)
 		return nil, fmt.Errorf("the remote log has offsets %d to %d, but offset %d is needed", m.LogStart, m.End()-1,
 			offset-1)
 	}
-	return p.stateFrom(ctx, m, offset)
+	return p.m.bucket.stateFrom(ctx, p.id, m, offset)
 }
 
-func (p *Partition) stateFrom(ctx context.Context, m *Manifest, offset int64) (*State, error) {
-	read := func(page Entry) ([]Entry, error) { return p.m.bucket.Page(ctx, p.id, page) }
+func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Manifest, offset int64) (*State, error) {
+	read := func(page Entry) ([]Entry, error) { return b.Page(ctx, p, page) }
 	e, err := m.find(offset-1, read)
 	for err == nil && e.Partial && e.End < m.End() {
 		e, err = m.find(e.End, read)
@@ -48,7 +49,7 @@ func (p *Partition) stateFrom(ctx context.Context, m *Manifest, offset int64) (*
 	s := &State{Remote: m.remote(), Producers: m.Producers}
 	s.Remote.End, s.Remote.Epochs = e.End, s.Remote.Epochs.TruncateFromEnd(e.End)
 	if !e.Lost() {
-		t, err := p.m.bucket.Trailer(ctx, p.id, e)
+		t, err := b.Trailer(ctx, p, e)
 		if err != nil {
 			return nil, err
 		}
@@ -134,7 +135,7 @@ func (w *worker) continueRemote() error {
 	}
 	s := &State{Remote: r, Producers: producer.FormatSnapshot(&producer.Table{})}
 	if r.Start < r.End {
-		if s, err = w.stateFrom(w.ctx, m, r.End); err != nil {
+		if s, err = w.m.bucket.stateFrom(w.ctx, w.id, m, r.End); err != nil {
 			return err
 		}
 	}

@@ -39,8 +39,8 @@ type Store interface {
 	// GetRange streams length > 0 bytes from position. Either it or the first Read returns ErrNotFound. ctx also
 	// applies to the reads.
 	GetRange(ctx context.Context, key string, position, length int64) (io.ReadCloser, error)
-	// List calls visit for every object below prefix, which ends in a slash, at any depth and in any order. It stops at
-	// visit's first error and returns it.
+	// List calls visit for every object below prefix, which is empty or ends in a slash, at any depth and in any order.
+	// It stops at visit's first error and returns it.
 	List(ctx context.Context, prefix string, visit func(Object) error) error
 	// Delete removes up to MaxDeleteKeys objects. A missing object is not an error. It fails if any object may remain.
 	Delete(ctx context.Context, keys []string) error

@@ -1,14 +1,11 @@
 package tier
 
 import (
-	"context"
-	"errors"
 	"math/rand/v2"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/log"
 )
 
 const (
@@ -28,8 +25,7 @@ type task struct {
 func (t *task) finished(err error, subject ledger.Entry) time.Duration {
 	m, limit := t.m, min(maxBackoff, max(t.m.o.Interval, time.Second))
 	switch {
-	case errors.Is(err, context.Canceled), errors.Is(err, ErrRoleChanged), errors.Is(err, log.ErrClosed),
-		errors.Is(err, errInactive):
+	case interrupted(err):
 		limit = time.Second
 	case t.failing != (err != nil):
 		t.failing = err != nil

@@ -57,7 +57,8 @@ var layers = []layer{
 	{"shard", "ledger", pureLayer},
 	{"group", "codec ledger metadata shard", pureLayer},
 	{"txn", "codec metadata shard", pureLayer},
-	{"tier", "ledger log log/producer epoch record metadata vfs", offline},
+	{"tier", "config ledger log log/producer epoch record metadata vfs", offline},
+	{"tier/s3", "tier", 0},
 	{"tier/storetest", "tier", 0},
 	{"replica/core", "epoch", pureLayer},
 	{"replica", "ledger log log/index log/producer log/diskspace epoch record metadata replica/core tier", 0},
@@ -68,7 +69,7 @@ var layers = []layer{
 	{"server", "*", 0},
 	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn quorum", 0},
 	{"consumer", "record", 0},
-	{"admin", "record config wire ledger metadata consumer", 0},
+	{"admin", "record config wire ledger metadata tier consumer", 0},
 	{"node", "*", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
@@ -146,6 +147,9 @@ func TestImportsFollowTheLayers(t *testing.T) {
 			if to, ours := strings.CutPrefix(imported, module+"/"); ours && !mayImport(from, layerOf(to)) {
 				t.Errorf("%s imports %s but may import only %q; move shared code to a lower layer", dir, to,
 					layers[from].imports)
+			}
+			if imported == module+"/internal/tier/s3" && dir != "internal/node" {
+				t.Errorf("%s imports %s; use tier.Store, which internal/node opens", dir, imported)
 			}
 			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" {
 				t.Errorf("%s imports %s; flags and commands belong in internal/cli", dir, imported)

@@ -48,7 +48,9 @@ func newCredentialChain(region string) *credentialChain {
 func (c *credentialChain) IsExpired() bool { return !c.now().Before(c.renewAt) }
 
 // Retrieve implements credentials.Provider.
-func (c *credentialChain) Retrieve() (credentials.Value, error) { return c.RetrieveWithCredContext(nil) }
+func (c *credentialChain) Retrieve() (credentials.Value, error) {
+	return c.RetrieveWithCredContext(nil)
+}
 
 // RetrieveWithCredContext implements credentials.Provider.
 func (c *credentialChain) RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error) {

@@ -1,0 +1,383 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/tier"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+const (
+	// epochStep is the least distance from the last recorded leader epoch to the first restored one. Clients ignore
+	// metadata with a lower epoch than they have seen, and the old cluster may have elected leaders after its last
+	// upload. A restored epoch is a multiple of it, so that a repeated restore can find where the first one ended.
+	epochStep = 100_000
+	// storeRequests is the number of concurrent requests to the store.
+	storeRequests = 16
+)
+
+// RestoreOptions select what to restore from the remote tier.
+type RestoreOptions struct {
+	// Topics are restored with their committed offsets. If it is empty, the whole cluster is restored.
+	Topics []string
+	// Snapshot names the cluster snapshot. The default is the newest one of an earlier cluster.
+	Snapshot string
+	// ReplicationFactor replaces that of every topic if it is positive.
+	ReplicationFactor int16
+	// WithoutACLs omits the ACLs.
+	WithoutACLs bool
+	// Progress is called as each step advances, possibly concurrently. It must not be nil.
+	Progress func(step string, done, total int)
+}
+
+// Restore is a planned restore and, after Run, its result.
+type Restore struct {
+	ClusterID string `json:"clusterId"`
+	// Incarnation is that of the restored cluster.
+	Incarnation int64 `json:"incarnation"`
+	// Snapshot is empty if there is none. SnapshotTime is when its metadata last changed, in Unix ms.
+	Snapshot     string           `json:"snapshot"`
+	SnapshotTime int64            `json:"snapshotTimestamp"`
+	Topics       []*RestoredTopic `json:"topics"`
+	// These are numbers of items in the snapshot that belong to the restore.
+	Configs     int `json:"configs"`
+	ACLs        int `json:"acls"`
+	Quotas      int `json:"quotas"`
+	Credentials int `json:"credentials"`
+	Offsets     int `json:"committedOffsets"`
+	// Lowered has the committed offsets that are beyond the end of their restored partition.
+	Lowered  []wire.LoweredOffset `json:"loweredOffsets"`
+	Warnings []string             `json:"warnings"`
+	// Failed has the items that Run could not restore, which did not stop the others.
+	Failed []error `json:"-"`
+
+	client   *kgo.Client
+	bucket   tier.Bucket
+	o        RestoreOptions
+	owner    bool           // the cluster already has the bucket's incarnation from an earlier restore
+	snapshot *tier.Snapshot // the part that is restored; never nil
+	offsets  []tier.CommittedOffset
+}
+
+// RestoredTopic is one topic of a Restore.
+type RestoredTopic struct {
+	Topic string `json:"topic"`
+	// ID is the topic's ID in the old cluster. A topic without remote records gets a new one.
+	ID                kafka.UUID `json:"topicId"`
+	Tiered            bool       `json:"tiered"`
+	Exists            bool       `json:"exists"`
+	ReplicationFactor int16      `json:"replicationFactor"`
+	// Partitions is indexed by partition.
+	Partitions []RestoredPartition `json:"partitions"`
+
+	configs     map[string]string
+	leaderEpoch int32 // the first one after the restore
+}
+
+// RestoredPartition is the range of offsets [Start, End) that the store has of a partition.
+type RestoredPartition struct {
+	Partition int32 `json:"partition"`
+	Start     int64 `json:"startOffset"`
+	End       int64 `json:"endOffset"`
+	Bytes     int64 `json:"bytes"`
+	// Partial has the transactions of which only the records below End are restored.
+	Partial []tier.OpenTransaction `json:"partialTransactions,omitempty"`
+
+	ownerEpoch, lastEpoch int32 // of the manifest, and of the record before End or -1
+}
+
+// PlanRestore reads the store and checks that the cluster can be restored from it. It changes neither. The cluster must
+// have the bucket's cluster ID.
+func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o RestoreOptions) (*Restore, error) {
+	r := &Restore{
+		ClusterID: bucket.ClusterID, Topics: []*RestoredTopic{}, Warnings: []string{}, client: client, bucket: bucket, o: o,
+	}
+	current, err := r.clusterIncarnation(ctx)
+	if err != nil {
+		return nil, err
+	}
+	definitions, err := TieredTopics(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := bucket.Incarnation(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if current > stored {
+		return nil, fmt.Errorf("the cluster has remote.log.storage.incarnation=%d, but the store only %d: check the "+
+			"store's URL", current, stored)
+	}
+	if r.Incarnation, r.owner = stored, current == stored && current > 0; !r.owner {
+		r.Incarnation++
+	}
+	existing, err := kadm.NewClient(client).ListTopicsWithInternal(ctx)
+	if err != nil {
+		return nil, WrapError("list topics", err)
+	}
+	if err := r.chooseSnapshot(ctx, existing, current); err != nil {
+		return nil, err
+	}
+	if err := r.chooseTopics(definitions, existing); err != nil {
+		return nil, err
+	}
+	if err := r.readManifests(ctx); err != nil {
+		return nil, err
+	}
+	if err := r.readOffsets(ctx); err != nil {
+		return nil, err
+	}
+	return r, r.validate(ctx)
+}
+
+// TieredTopics returns the definitions of the topics that have a remote log, oldest first. It fails if there are none.
+func TieredTopics(ctx context.Context, bucket tier.Bucket) ([]tier.TopicDefinition, error) {
+	all, err := bucket.Topics(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(t tier.TopicDefinition) bool {
+		return !strings.EqualFold(strings.TrimSpace(t.Configs["remote.storage.enable"]), "true")
+	})
+	slices.SortFunc(all, func(a, b tier.TopicDefinition) int {
+		return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.MetadataOffset, b.MetadataOffset))
+	})
+	if len(all) > 0 {
+		return all, nil
+	}
+	hint := "check the store's URL"
+	ids, _ := tier.ClusterIDs(ctx, bucket.Store)
+	if ids = slices.DeleteFunc(ids, func(id string) bool { return id == bucket.ClusterID }); len(ids) > 0 {
+		hint = "it has objects of cluster " + strings.Join(ids, ", ") + "; a restored cluster needs the same cluster.id"
+	}
+	return nil, fmt.Errorf("the store has no tiered topic of cluster %s: %s", bucket.ClusterID, hint)
+}
+
+// clusterIncarnation checks that all brokers can use the store, and returns their incarnation.
+func (r *Restore) clusterIncarnation(ctx context.Context) (incarnation int64, err error) {
+	status, err := DescribeTier(ctx, r.client)
+	if err = cmp.Or(err, errors.Join(status.Missing...)); err != nil {
+		return 0, err
+	}
+	if status.clusterID != r.ClusterID {
+		return 0, fmt.Errorf("the cluster has the ID %s: format its nodes with cluster.id=%s", status.clusterID, r.ClusterID)
+	}
+	for _, b := range status.Brokers {
+		if !b.Enabled {
+			return 0, fmt.Errorf("broker %d needs remote.log.storage.system.enable=true", b.Broker)
+		}
+		if b.Error != "" {
+			r.Warnings = append(r.Warnings, fmt.Sprintf("broker %d: %s", b.Broker, b.Error))
+		}
+		incarnation = max(incarnation, b.Incarnation)
+	}
+	return incarnation, nil
+}
+
+func (r *Restore) chooseSnapshot(ctx context.Context, existing kadm.TopicDetails, current int64) error {
+	all, err := r.bucket.Snapshots(ctx)
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, s := range all {
+		own := r.owner && s.Incarnation >= current
+		for name, t := range existing {
+			own = own || kafka.UUID(t.ID) == s.Origin && (name == kafka.GroupTopic || s.Incarnation == current)
+		}
+		if names = append(names, s.Name); r.snapshot == nil && (s.Name == r.o.Snapshot || r.o.Snapshot == "" && !own) {
+			r.snapshot, r.Snapshot, r.SnapshotTime = s, s.Name, s.Time
+		}
+	}
+	switch {
+	case r.snapshot == nil && r.o.Snapshot != "":
+		return fmt.Errorf("the store has no snapshot %s; it has [%s]", r.o.Snapshot, strings.Join(names, ", "))
+	case r.snapshot == nil:
+		r.snapshot = &tier.Snapshot{}
+		r.Warnings = append(r.Warnings, "the store has no cluster snapshot, so only tiered topics are restored")
+	case len(r.o.Topics) > 0:
+		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Topics: r.snapshot.Topics}
+	case r.o.WithoutACLs:
+		r.snapshot.ACLs = nil
+	}
+	for _, c := range r.snapshot.Configs {
+		r.Configs += len(c.Values)
+	}
+	r.ACLs, r.Quotas, r.Credentials = len(r.snapshot.ACLs), len(r.snapshot.Quotas), len(r.snapshot.Credentials)
+	return nil
+}
+
+// chooseTopics merges the snapshot's topics with the tiered ones, whose definitions are more recent. Of several topics
+// with one name, the last one that was defined wins.
+func (r *Restore) chooseTopics(definitions []tier.TopicDefinition, existing kadm.TopicDetails) error {
+	byName := map[string]*RestoredTopic{}
+	for i, d := range slices.Concat(r.snapshot.Topics, definitions) {
+		if old := byName[d.Name]; old != nil && old.ID == d.ID {
+			d.Partitions = max(d.Partitions, int32(len(old.Partitions)))
+			d.ReplicationFactor = old.ReplicationFactor // a definition is not updated by reassignments
+		}
+		t := &RestoredTopic{
+			Topic: d.Name, ID: d.ID, Tiered: i >= len(r.snapshot.Topics), configs: d.Configs,
+			ReplicationFactor: cmp.Or(max(r.o.ReplicationFactor, 0), d.ReplicationFactor),
+		}
+		for p := range d.Partitions {
+			t.Partitions = append(t.Partitions, RestoredPartition{Partition: p, lastEpoch: -1})
+		}
+		byName[d.Name] = t
+	}
+	names := r.o.Topics
+	if len(names) == 0 {
+		names = slices.Collect(maps.Keys(byName))
+	}
+	var errs []error
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		t := byName[name]
+		if t == nil || !t.Tiered && len(r.o.Topics) > 0 {
+			errs = append(errs, fmt.Errorf("the store has no tiered topic %s; `stele tier verify` lists them", name))
+			continue
+		}
+		detail, exists := existing[name]
+		switch same := kafka.UUID(detail.ID) == t.ID; {
+		case same && !r.owner:
+			return fmt.Errorf("topic %s exists with its original ID, so this cluster has not lost its metadata; restore "+
+				"into a new cluster", name)
+		case exists && !same && t.Tiered:
+			errs = append(errs, fmt.Errorf("another topic named %s exists, perhaps created by a client; delete it first",
+				name))
+		}
+		t.Exists = exists
+		r.Topics = append(r.Topics, t)
+	}
+	return errors.Join(errs...)
+}
+
+// readManifests sets the partitions' offsets and the topics' first leader epochs.
+func (r *Restore) readManifests(ctx context.Context) error {
+	readers, ctx := errgroup.WithContext(ctx)
+	readers.SetLimit(storeRequests)
+	tiered := slices.DeleteFunc(slices.Clone(r.Topics), func(t *RestoredTopic) bool { return !t.Tiered })
+	var done atomic.Int64
+	total := 0
+	for _, t := range tiered {
+		total += len(t.Partitions)
+	}
+	for _, t := range tiered {
+		for i := range t.Partitions {
+			readers.Go(func() error {
+				defer func() { r.o.Progress("reading manifests", int(done.Add(1)), total) }()
+				return r.readManifest(ctx, t, &t.Partitions[i])
+			})
+		}
+	}
+	if err := readers.Wait(); err != nil {
+		return err
+	}
+	for _, t := range tiered {
+		for _, p := range t.Partitions {
+			t.leaderEpoch = max(t.leaderEpoch, (p.ownerEpoch/epochStep+2)*epochStep)
+		}
+	}
+	return nil
+}
+
+func (r *Restore) readManifest(ctx context.Context, t *RestoredTopic, p *RestoredPartition) error {
+	id := kafka.TopicIDPartition{TopicID: t.ID, Partition: p.Partition}
+	m, _, err := r.bucket.Manifest(ctx, id)
+	if errors.Is(err, tier.ErrNotFound) {
+		return nil // nothing was uploaded
+	} else if err != nil {
+		return err
+	}
+	p.Start, p.End, p.Bytes, p.ownerEpoch, p.lastEpoch = m.LogStart, m.End(), m.Size(), m.Owner.LeaderEpoch, -1
+	for _, e := range m.Epochs {
+		if m.Owner.Incarnation == r.Incarnation && e.Epoch >= p.ownerEpoch/epochStep*epochStep {
+			p.End = e.StartOffset // later records were written after the restore
+			break
+		}
+		p.lastEpoch = e.Epoch
+	}
+	p.Partial, err = r.bucket.OpenTransactions(ctx, id, m, p.End)
+	return err
+}
+
+// readOffsets loads the committed offsets of the restored partitions.
+func (r *Restore) readOffsets(ctx context.Context) (err error) {
+	if r.Snapshot != "" {
+		if r.offsets, err = r.bucket.CommittedOffsets(ctx, r.snapshot); err != nil {
+			return err
+		}
+	}
+	offsets, lowered := r.restoredOffsets()
+	r.Offsets, r.Lowered = len(offsets), lowered
+	return nil
+}
+
+// restoredOffsets returns the offsets to commit. One beyond the end of its partition is lowered to that end: otherwise
+// the group would be out of range, or later skip the new records that reuse those offsets.
+func (r *Restore) restoredOffsets() (offsets []tier.CommittedOffset, lowered []wire.LoweredOffset) {
+	topics := map[string]*RestoredTopic{}
+	for _, t := range r.Topics {
+		topics[t.Topic] = t
+	}
+	lowered = []wire.LoweredOffset{}
+	for _, o := range r.offsets {
+		t := topics[o.Topic]
+		if t == nil || o.Offset < 0 || o.TopicID != kafka.ZeroUUID && o.TopicID != t.ID ||
+			o.Partition < 0 || int(o.Partition) >= len(t.Partitions) {
+			continue
+		}
+		if p := t.Partitions[o.Partition]; o.Offset > p.End {
+			lowered = append(lowered,
+				wire.LoweredOffset{Group: o.Group, Topic: o.Topic, Partition: o.Partition, From: o.Offset, To: p.End})
+			o.Offset, o.LeaderEpoch = p.End, p.lastEpoch
+		} else if o.Offset == p.End {
+			o.LeaderEpoch = min(o.LeaderEpoch, p.lastEpoch) // a later epoch had no uploaded record
+		}
+		offsets = append(offsets, o)
+	}
+	return offsets, lowered
+}
+
+// validate checks permissions, the number of brokers and the authorizer, before Run fences the old cluster.
+func (r *Restore) validate(ctx context.Context) error {
+	result, err := r.request(ctx, nil, wire.Restore{}, true)
+	if err != nil {
+		return WrapError("restore", err)
+	}
+	if result.ProducerIDsIssued && !r.owner {
+		r.Warnings = append(r.Warnings, "producers have already connected to this cluster, and their IDs may collide "+
+			"with restored ones; restart them before they write to a restored topic")
+	}
+	for _, t := range r.Topics {
+		if t.Exists {
+			continue
+		}
+		// The other configs may be valid only with the cluster-wide defaults, which are not restored yet.
+		check := *t
+		if check.configs = nil; t.Tiered {
+			check.configs = map[string]string{"remote.storage.enable": "true", "cleanup.policy": "delete"}
+		}
+		if err := r.createTopic(ctx, &check, true); errors.Is(err, kerr.InvalidReplicationFactor) {
+			return fmt.Errorf("%w; start more brokers, or pass --replication-factor", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	if r.ACLs > 0 {
+		return r.checkAuthorizer(ctx)
+	}
+	return nil
+}

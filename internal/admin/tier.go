@@ -1,0 +1,158 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+var errNoTierStatus = errors.New("the broker does not report on tiered storage (Apache Kafka does not)")
+
+// TierStatus is the state of tiered storage in a cluster.
+type TierStatus struct {
+	// Brokers is empty unless the client has DESCRIBE on the cluster.
+	Brokers    []TierBroker         `json:"brokers"`
+	Partitions []wire.TierPartition `json:"partitions"`
+	// Missing lists why the result is incomplete.
+	Missing []error `json:"-"`
+
+	clusterID string
+}
+
+// TierBroker is one broker's part of a TierStatus.
+type TierBroker struct {
+	Broker int32 `json:"broker"`
+	wire.TierBroker
+}
+
+// DescribeTier asks every broker about the tiered partitions that it leads, of the given topics or of all. It fails only
+// if no broker responds.
+func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (TierStatus, error) {
+	status := TierStatus{Brokers: []TierBroker{}, Partitions: []wire.TierPartition{}}
+	resp, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
+	if err == nil {
+		err = kerr.ErrorForCode(resp.(*kmsg.DescribeClusterResponse).ErrorCode)
+	}
+	if err != nil {
+		return status, WrapError("describe the cluster", err)
+	}
+	cluster := resp.(*kmsg.DescribeClusterResponse)
+	status.clusterID = cluster.ClusterID
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	views, errs := make([]wire.TierStatus, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
+	var all sync.WaitGroup
+	for i, b := range cluster.Brokers {
+		all.Go(func() { views[i], errs[i] = requestTier(ctx, client.Broker(int(b.NodeID)), topics) })
+	}
+	all.Wait()
+	for i, b := range cluster.Brokers {
+		if errs[i] != nil {
+			what := fmt.Sprint("describe tiered storage on broker ", b.NodeID)
+			status.Missing = append(status.Missing, describeTimeout(WrapError(what, errs[i])))
+		} else if views[i].Broker != nil {
+			status.Brokers = append(status.Brokers, TierBroker{b.NodeID, *views[i].Broker})
+		}
+		status.Partitions = append(status.Partitions, views[i].Partitions...)
+	}
+	if len(errs) > 0 && !slices.Contains(errs, nil) {
+		return status, status.Missing[0]
+	}
+	slices.SortFunc(status.Brokers, func(a, b TierBroker) int { return cmp.Compare(a.Broker, b.Broker) })
+	slices.SortFunc(status.Partitions, func(a, b wire.TierPartition) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return status, nil
+}
+
+func requestTier(ctx context.Context, broker *kgo.Broker, topics []string) (status wire.TierStatus, err error) {
+	field, _ := json.Marshal(topics) // cannot fail
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.UnknownTags.Set(wire.TagTier, field)
+	resp, err := req.RequestWith(ctx, broker)
+	if err != nil {
+		return status, err
+	}
+	if field = wire.TierField(&resp.UnknownTags); field == nil {
+		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errNoTierStatus)
+	}
+	return status, json.Unmarshal(field, &status)
+}
+
+// CheckComplete adds to Missing if a broker is fenced, a named topic is unknown or not tiered, or one of its partitions
+// was not reported.
+func (s *TierStatus) CheckComplete(ctx context.Context, client *kgo.Client, topics []string) {
+	if err := checkNoneFenced(ctx, client); err != nil {
+		s.Missing = append(s.Missing, err)
+	}
+	if len(topics) == 0 {
+		return
+	}
+	details, err := kadm.NewClient(client).ListTopics(ctx, topics...)
+	reported := map[string]int{}
+	for _, p := range s.Partitions {
+		reported[p.Topic]++
+	}
+	for _, topic := range topics {
+		if err := cmp.Or(err, details[topic].Err); err != nil {
+			s.Missing = append(s.Missing, WrapError("describe topic "+topic, err))
+		} else if reported[topic] < len(details[topic].Partitions) {
+			s.Missing = append(s.Missing, fmt.Errorf("%s is not tiered (remote.storage.enable), or has a partition "+
+				"without a leader", topic))
+		}
+	}
+}
+
+// tieredPartitions returns the state of the topics' tiered partitions. It omits those that cannot be queried.
+func tieredPartitions(
+	ctx context.Context, client *kgo.Client, topics ...string,
+) map[kafka.TopicPartition]*wire.TierPartition {
+	status, _ := DescribeTier(ctx, client, topics...)
+	found := map[kafka.TopicPartition]*wire.TierPartition{}
+	for i, p := range status.Partitions {
+		found[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = &status.Partitions[i]
+	}
+	return found
+}
+
+// StoreSettings returns the cluster ID, and a broker's settings that locate the remote store as name=value.
+func StoreSettings(ctx context.Context, client *kgo.Client) (clusterID string, settings []string, err error) {
+	adm := kadm.NewClient(client)
+	cluster, err := adm.BrokerMetadata(ctx)
+	if err == nil && len(cluster.Brokers) == 0 {
+		err = kerr.BrokerNotAvailable
+	}
+	if err != nil {
+		return "", nil, WrapError("describe the cluster", err)
+	}
+	id := cluster.Brokers[0].NodeID
+	resources, err := adm.DescribeBrokerConfigs(ctx, id)
+	for _, resource := range resources {
+		err = cmp.Or(err, resource.Err)
+		for _, c := range resource.Configs {
+			if c.MaybeValue() != "" && (c.Key == "remote.log.storage.url" || strings.HasPrefix(c.Key, "remote.log.storage.s3.")) {
+				settings = append(settings, c.Key+"="+c.MaybeValue())
+			}
+		}
+	}
+	if err != nil {
+		return "", nil, WrapError(fmt.Sprint("read the settings of broker ", id), err)
+	}
+	if !slices.ContainsFunc(settings, func(s string) bool { return strings.HasPrefix(s, "remote.log.storage.url=") }) {
+		return "", nil, fmt.Errorf("broker %d has no remote.log.storage.url", id)
+	}
+	return cluster.Cluster, settings, nil
+}

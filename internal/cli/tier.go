@@ -1,0 +1,321 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/tier"
+	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+func newTier(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "tier",
+		Short: "Show the state of tiered storage, verify the store, restore from it",
+		Example: `  stele tier status
+  stele tier verify orders
+  stele tier restore --all --dry-run`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e))
+	return cmd
+}
+
+func newTierStatus(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "status [TOPIC...]",
+		Short: "Show each broker's connection to the store and each partition's upload lag",
+		Long: `Show each broker's connection to the store, and the tiered partitions of the given topics or of all.
+
+UPLOAD LAG is the size of the closed segments that are not uploaded yet. RECOVERY POINT is the age
+of the oldest record that a restore would lose. The exit status is 1 if a broker or partition
+reports an error.`,
+		Example: "  stele tier status\n  stele tier status orders --output json",
+		Args:    cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, topics []string) error {
+			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+				status, err := admin.DescribeTier(ctx, client, topics...)
+				if err != nil {
+					return err
+				}
+				status.CheckComplete(ctx, client, topics)
+				e.incomplete(status.Missing...)
+				return e.showTierStatus(status)
+			})
+		},
+	}
+}
+
+func (e *env) showTierStatus(status admin.TierStatus) error {
+	var failures []string
+	brokers := table{header: []string{"BROKER", "STORE", "INCARNATION", "LAST SNAPSHOT", "STATE"}}
+	for _, b := range status.Brokers {
+		state := "ok"
+		if !b.Enabled {
+			state = "disabled"
+		} else if b.Error != "" {
+			state, failures = "failing", append(failures, fmt.Sprintf("broker %d: %s", b.Broker, b.Error))
+		}
+		brokers.add(b.Broker, display.Text(b.URL), b.Incarnation, age(b.Snapshot), state)
+	}
+	partitions := table{header: slices.Concat([]string{"TOPIC", "PARTITION"}, tierHeader, []string{"STATE"})}
+	for _, p := range status.Partitions {
+		state := "ok"
+		if p.Error != "" {
+			state, failures = "failing", append(failures, fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, p.Error))
+		}
+		partitions.add(slices.Concat([]any{p.Topic, p.Partition}, tierCells(&p), []any{state})...)
+	}
+	if e.output != "json" && len(status.Brokers) > 0 {
+		if err := e.show(nil, brokers); err != nil {
+			return err
+		}
+		e.printLine("")
+	}
+	if err := e.show(status, partitions); err != nil || len(failures) == 0 {
+		return err
+	}
+	if len(failures) > 1 {
+		return fmt.Errorf("%s (and %d more; see --output json)", failures[0], len(failures)-1)
+	}
+	return errors.New(failures[0])
+}
+
+var tierHeader = []string{"REMOTE", "LOCAL", "REMOTE SIZE", "UPLOAD LAG", "RECOVERY POINT"}
+
+// tierCells returns the cells below tierHeader. p is nil if its leader did not respond.
+func tierCells(p *wire.TierPartition) []any {
+	if p == nil {
+		return []any{"?", "?", "?", "?", "?"}
+	}
+	local, lag := offsetRange(p.LocalStart, p.HighWatermark), display.Bytes(p.LagBytes)
+	if p.RemoteEnd < 0 {
+		return []any{"?", local, "?", lag, "?"}
+	}
+	return []any{offsetRange(p.LogStart, p.RemoteEnd), local, display.Bytes(p.RemoteBytes), lag, age(p.OldestPending)}
+}
+
+// offsetRange formats [start, end) by its first and last offset.
+func offsetRange(start, end int64) string {
+	if end <= start {
+		return "-"
+	}
+	return fmt.Sprintf("%d-%d", start, end-1)
+}
+
+// age formats the time since a timestamp in Unix ms, which is negative if there is none.
+func age(timestamp int64) string {
+	if timestamp < 0 {
+		return "-"
+	}
+	return display.Duration(max(time.Since(time.UnixMilli(timestamp)).Round(time.Second), time.Second)) + " ago"
+}
+
+// storeFlags locate the store for commands that access it directly.
+type storeFlags struct{ url, endpoint, region, clusterID string }
+
+const storeHelp = `This command accesses the store itself, with the AWS credentials of its own environment. It takes the
+store's address from a broker, unless --url is given.`
+
+func (f *storeFlags) register(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.StringVar(&f.url, "url", "", "the store, as in remote.log.storage.url (default: that of the brokers)")
+	flags.StringVar(&f.endpoint, "endpoint", "", "URL of an S3-compatible server")
+	flags.StringVar(&f.region, "region", "", "region of the bucket")
+	flags.StringVar(&f.clusterID, "cluster-id", "", "ID of the cluster that wrote the store; required with --url")
+}
+
+// openBucket opens the store that the flags or the brokers name.
+func (e *env) openBucket(cmd *cobra.Command, f storeFlags) (b tier.Bucket, err error) {
+	settings := []string{"remote.log.storage.url=" + f.url}
+	if f.url == "" {
+		if err := e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
+			b.ClusterID, settings, err = admin.StoreSettings(ctx, client)
+			return err
+		}); err != nil {
+			return b, fmt.Errorf("%w; to name the store, pass --url", err)
+		}
+	}
+	settings = append(settings, "remote.log.storage.system.enable=true")
+	for name, value := range map[string]string{"endpoint": f.endpoint, "region": f.region} {
+		if value != "" {
+			settings = append(settings, "remote.log.storage.s3."+name+"="+value)
+		}
+	}
+	c, _, err := config.Parse(config.Sources{Set: settings, DataDir: "."})
+	if err != nil {
+		return b, usageError{err}
+	}
+	store, err := node.OpenStore(c, vfs.OS())
+	if err != nil {
+		return b, usageError{err}
+	}
+	if b.Store = tier.WithDeadlines(store); f.clusterID != "" {
+		b.ClusterID = f.clusterID
+	} else if f.url != "" {
+		ids, err := tier.ClusterIDs(cmd.Context(), b.Store)
+		if err != nil {
+			return b, fmt.Errorf("list %s: %w", f.url, err)
+		}
+		return b, usagef("--url needs --cluster-id; the store has objects of [%s]", strings.Join(ids, ", "))
+	}
+	return b, nil
+}
+
+// throttledProgress returns a function that prints a line to standard error, at most every two seconds. It is safe for
+// concurrent use.
+func (e *env) throttledProgress() func(format string, args ...any) {
+	var mu sync.Mutex
+	last := time.Now()
+	return func(format string, args ...any) {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(last) >= 2*time.Second {
+			last = time.Now()
+			fmt.Fprintf(e.err, format+"\n", args...)
+		}
+	}
+}
+
+type verifiedPartition struct {
+	Topic     string     `json:"topic"`
+	TopicID   kafka.UUID `json:"topicId"`
+	Partition int32      `json:"partition"`
+	tier.Verification
+}
+
+type verifiedSnapshot struct {
+	Name    string `json:"name"`
+	Time    int64  `json:"timestamp"`
+	Topics  int    `json:"topics"`
+	ACLs    int    `json:"acls"`
+	Offsets int    `json:"committedOffsets"`
+}
+
+type verifiedStore struct {
+	ClusterID  string              `json:"clusterId"`
+	Partitions []verifiedPartition `json:"partitions"`
+	Snapshots  []verifiedSnapshot  `json:"snapshots"`
+}
+
+func newTierVerify(e *env) *cobra.Command {
+	var store storeFlags
+	var data bool
+	cmd := &cobra.Command{
+		Use:   "verify [TOPIC...]",
+		Short: "Check that the store has every object that a restore needs",
+		Long: `Check the manifests of the given topics or of all, the size and index of every object, and the
+cluster snapshots. With --data, also download all records and check their checksums. This is
+read-only and safe while the cluster runs. The exit status is 1 if anything is missing or corrupt.
+
+` + storeHelp,
+		Example: `  stele tier verify
+  stele tier verify orders --data
+  stele tier verify --url s3://archive/kafka --cluster-id production`,
+		Args: cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, topics []string) error {
+			bucket, err := e.openBucket(cmd, store)
+			if err != nil {
+				return err
+			}
+			result := verifiedStore{ClusterID: bucket.ClusterID, Snapshots: []verifiedSnapshot{}}
+			if result.Partitions, err = e.verifyPartitions(cmd.Context(), bucket, topics, data); err != nil {
+				return err
+			}
+			snapshots, err := bucket.Snapshots(cmd.Context())
+			e.incomplete(err)
+			for _, s := range snapshots {
+				offsets, err := bucket.CommittedOffsets(cmd.Context(), s)
+				e.incomplete(err)
+				result.Snapshots = append(result.Snapshots,
+					verifiedSnapshot{s.Name, s.Time, len(s.Topics), len(s.ACLs), len(offsets)})
+			}
+			return e.showVerified(result)
+		},
+	}
+	store.register(cmd)
+	cmd.Flags().BoolVar(&data, "data", false, "download all records and check their checksums")
+	return cmd
+}
+
+// verifyConcurrency is the number of partitions that are verified at a time.
+const verifyConcurrency = 16
+
+func (e *env) verifyPartitions(
+	ctx context.Context, bucket tier.Bucket, topics []string, data bool,
+) (all []verifiedPartition, err error) {
+	definitions, err := admin.TieredTopics(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range topics {
+		if !slices.ContainsFunc(definitions, func(d tier.TopicDefinition) bool { return d.Name == name }) {
+			return nil, fmt.Errorf("the store has no tiered topic %s", name)
+		}
+	}
+	slices.SortStableFunc(definitions, func(a, b tier.TopicDefinition) int { return strings.Compare(a.Name, b.Name) })
+	for _, d := range definitions {
+		for p := int32(0); p < d.Partitions && (len(topics) == 0 || slices.Contains(topics, d.Name)); p++ {
+			all = append(all, verifiedPartition{Topic: d.Name, TopicID: d.ID, Partition: p})
+		}
+	}
+	var partitions, bytes atomic.Int64
+	progress := e.throttledProgress()
+	workers, ctx := errgroup.WithContext(ctx)
+	workers.SetLimit(verifyConcurrency)
+	for i := range all {
+		workers.Go(func() (err error) {
+			defer partitions.Add(1)
+			id := kafka.TopicIDPartition{TopicID: all[i].TopicID, Partition: all[i].Partition}
+			all[i].Verification, err = bucket.Verify(ctx, id, data, func(size int64) {
+				progress("verified %d of %d partitions, %s", partitions.Load(), len(all), display.Bytes(bytes.Add(size)))
+			})
+			return err
+		})
+	}
+	return all, workers.Wait()
+}
+
+func (e *env) showVerified(result verifiedStore) error {
+	t := table{header: []string{"TOPIC", "PARTITION", "OFFSETS", "OBJECTS", "SIZE", "UNREFERENCED", "PROBLEMS"}}
+	var problems []string
+	for _, p := range result.Partitions {
+		t.add(p.Topic, p.Partition, offsetRange(p.Start, p.End), p.Objects, display.Bytes(p.Bytes), p.Unreferenced,
+			len(p.Problems))
+		for _, problem := range p.Problems {
+			problems = append(problems, fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, problem))
+		}
+	}
+	if err := e.show(result, t); err != nil {
+		return err
+	}
+	for _, s := range result.Snapshots {
+		e.printLine("snapshot %s: %s, %s, %s; metadata changed %s", s.Name, display.Plural(s.Topics, "topic"),
+			display.Plural(s.ACLs, "ACL"), display.Plural(s.Offsets, "committed offset"), age(s.Time))
+	}
+	for _, problem := range problems {
+		e.printLine("%s", problem)
+	}
+	if len(problems) > 0 {
+		return fmt.Errorf("found %s in the store; recover the objects from a backup or an earlier version, or give up "+
+			"their offsets with DeleteRecords", display.Plural(len(problems), "problem"))
+	}
+	return nil
+}

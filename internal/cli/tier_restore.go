@@ -1,0 +1,123 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
+)
+
+func newTierRestore(e *env) *cobra.Command {
+	var store storeFlags
+	var o admin.RestoreOptions
+	var all, dryRun bool
+	cmd := &cobra.Command{
+		Use:   "restore [TOPIC...]",
+		Short: "Restore topics or a whole cluster from the store",
+		Long: `Restore tiered topics and their committed offsets into a new cluster that has the cluster.id of the
+lost one. --all also restores settings, ACLs, quotas and any saved credentials, and creates the
+other topics empty. No records are downloaded, and every uploaded record keeps its offset.
+
+A restore fences the old cluster from the store, and cannot be undone. Keep clients away until it
+has finished. If it is interrupted, run it again. On a secured cluster, run it as a super user.
+
+` + storeHelp,
+		Example: `  stele tier restore --all --dry-run
+  stele tier restore --all
+  stele tier restore orders payments --replication-factor 1`,
+		Args: cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, topics []string) error {
+			if o.Topics = topics; all == (len(topics) > 0) {
+				return usagef("tier restore: name the topics, or pass --all")
+			}
+			if cmd.Flags().Changed("replication-factor") && o.ReplicationFactor < 1 {
+				return usagef("--replication-factor %d: expected at least 1", o.ReplicationFactor)
+			}
+			bucket, err := e.openBucket(cmd, store)
+			if err != nil {
+				return err
+			}
+			client, d, err := e.connect(cmd.Flags())
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			progress := e.throttledProgress()
+			o.Progress = func(step string, done, total int) { progress("%s: %d of %d", step, done, total) }
+			restore, err := admin.PlanRestore(cmd.Context(), client, bucket, o)
+			if err != nil {
+				return d.Explain(err)
+			}
+			if !dryRun {
+				if err := restore.Run(cmd.Context()); err != nil {
+					return fmt.Errorf("the restore is incomplete and can be run again: %w", d.Explain(err))
+				}
+			}
+			e.incomplete(restore.Failed...)
+			return e.showRestore(restore, dryRun)
+		},
+	}
+	store.register(cmd)
+	flags := cmd.Flags()
+	flags.BoolVar(&all, "all", false, "restore the whole cluster")
+	flags.BoolVar(&dryRun, "dry-run", false, "check and show what would be restored, and change nothing")
+	flags.StringVar(&o.Snapshot, "snapshot", "", "name of a cluster snapshot, as tier verify shows it (default: the newest)")
+	flags.Int16VarP(&o.ReplicationFactor, "replication-factor", "r", 0, "replicas per partition (default: as before)")
+	flags.BoolVar(&o.WithoutACLs, "without-acls", false, "do not restore the ACLs")
+	return cmd
+}
+
+func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
+	t := table{header: []string{"TOPIC", "PARTITION", "OFFSETS", "SIZE", "NOTE"}}
+	for _, topic := range r.Topics {
+		note := "-"
+		if topic.Exists {
+			note = "already exists"
+		} else if !topic.Tiered {
+			note = "no remote records; created empty"
+		}
+		if !topic.Tiered {
+			t.add(topic.Topic, "all", "-", "-", note)
+			continue
+		}
+		for _, p := range topic.Partitions {
+			t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), display.Bytes(p.Bytes), note)
+		}
+	}
+	if err := e.show(struct {
+		*admin.Restore
+		DryRun bool `json:"dryRun"`
+	}{r, dryRun}, t); err != nil {
+		return err
+	}
+	for _, topic := range r.Topics {
+		for _, p := range topic.Partitions {
+			for _, txn := range p.Partial {
+				if txn.Committed {
+					e.printLine("%s-%d: a committed transaction of producer %d may lack its records from offset %d on",
+						topic.Topic, p.Partition, txn.ProducerID, p.End)
+				}
+			}
+		}
+	}
+	for _, o := range r.Lowered {
+		e.printLine("%s-%d: group %s had committed %d, beyond the restored end; it resumes at %d", o.Topic, o.Partition,
+			o.Group, o.From, o.To)
+	}
+	if r.Snapshot != "" {
+		e.printLine("snapshot %s: %s, %s, %s, %s, %s", r.Snapshot, display.Plural(r.Offsets, "committed offset"),
+			display.Plural(r.Configs, "setting"), display.Plural(r.ACLs, "ACL"), display.Plural(r.Quotas, "quota"),
+			display.Plural(r.Credentials, "credential"))
+	}
+	for _, warning := range r.Warnings {
+		fmt.Fprintln(e.err, "warning:", display.OneLine(warning))
+	}
+	if dryRun {
+		e.printLine("dry run: nothing was changed")
+	} else {
+		e.printLine("restored cluster %s as incarnation %d; earlier incarnations are fenced", r.ClusterID, r.Incarnation)
+	}
+	return nil
+}
