@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"sync"
 	"testing"
 	"testing/synctest"
