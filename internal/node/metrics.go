@@ -43,9 +43,11 @@ func (n *Node) listenHTTP() error {
 	metrics := telemetry.NewRegistry()
 	metrics.Register(n.server.Collect)
 	metrics.Register(n.collect)
+	metrics.Register(n.collectCertificates)
 	pages := telemetry.Handler(metrics, n.readiness)
+	pages.Handle("/debug/pprof/", n.forAdministrators(telemetry.Profiles()))
 	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
-	endpoint, err := telemetry.Start(n.opts.Listen, addr, pages)
+	endpoint, err := telemetry.Start(n.listenHTTPSocket, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
 		// Kafka configurations for several nodes on one machine do not set http.listen, and must still start.
 		n.logger.Warn("no metrics or health checks: the default address is in use; set http.listen", "address", addr)
@@ -149,6 +151,9 @@ var (
 		"Recorded events, by kind; `stele events` lists them.", "")
 	metricEventsLost = nodeMetrics.Counter("stele_events_lost_total",
 		"Events coalesced by rate limiting, or evicted before they were written to __stele_events.", "")
+	metricDenials = nodeMetrics.Counter("stele_authorization_denials_total",
+		"Operations denied by the authorizer, at most 16 per request. Checks that only filter a listing do not count.",
+		"")
 	metricEpochsRejected = nodeMetrics.Counter("stele_epochs_refused_total",
 		"Requests rejected for an older (fenced) or newer (unknown) leader epoch.", "")
 	metricProduceTimeout = nodeMetrics.Counter("stele_produce_timeouts_total",
@@ -307,6 +312,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		s.Value(metricEvents, float64(count), "kind", string(kind))
 	}
 	s.Value(metricEventsLost, float64(lost))
+	s.Value(metricDenials, float64(n.denials.Load()))
 	counts := n.events.Counts()
 	for role, count := range counts.RoleChanges {
 		s.Value(metricRoles, float64(count), "role", role.String())

@@ -326,11 +326,13 @@ func TestR20_missing_object(t *testing.T) {
 func TestReadsOfALargeSegment(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.SegmentBytes = 1 << 30 })
+		c.keepLocal(-1)
 		for i := range int64(900) {
 			b := record.NewBuilder(record.BuilderOptions{})
 			c.must(b.Append(c.base+i, nil, make([]byte, i%3*10_000), nil))
 			c.must(c.broker(1).produce("t", b.Bytes()).Err)
 		}
+		c.keepLocal(0)
 		settle(5 * time.Second)
 		c.expectLog(1, 0, 900, 900)
 		trailer, err := c.bucket.Trailer(t.Context(), tp0, c.manifest().Entries[0])

@@ -45,7 +45,8 @@ type ControllerNode struct {
 	LogLevel  *slog.LevelVar // see Node
 	Dial      wire.DialFunc  // probes broker listeners; nil uses TCP
 	// Reach verifies that a prospective voter is running. If it is nil, AddRaftVoter always fails.
-	Reach func(context.Context, quorum.Voter) error
+	Reach         func(context.Context, quorum.Voter) error
+	CheckSecurity SecurityCheck
 }
 
 // NewControllerAPI returns a ControllerAPI whose requests wait until Open is called.
@@ -190,9 +191,11 @@ func faultMessage(fault *controller.Error) *string {
 // fetchMetadata serves the metadata log to observers.
 func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 	req := r.Fetch
-	if !authorizeCluster(r, security.ClusterAction) {
+	if ready := r.AuthorizerReady(); !ready || !authorizeNode(r) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
-		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		if resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code; !ready {
+			resp.ErrorCode = kerr.NotController.Code
+		}
 		return network.Reply(resp)
 	}
 	if err := r.Hold(fetchCost(r), true); err != nil {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"encoding/json"
 	"errors"
 	"net"
 
@@ -17,17 +18,17 @@ import (
 // and its encoded response is returned in the envelope.
 func (a *ControllerAPI) envelope(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.EnvelopeRequest)
-	data, err := a.openEnvelope(r, req)
+	resp := req.ResponseKind().(*kmsg.EnvelopeResponse)
+	data, err := a.openEnvelope(r, req, &resp.UnknownTags)
 	if err != nil {
 		return nil, err
 	}
-	resp := req.ResponseKind().(*kmsg.EnvelopeResponse)
 	resp.ResponseData = data
 	return resp, nil
 }
 
-func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest) ([]byte, error) {
-	principal, ok := decodePrincipal(req.RequestPrincipal)
+func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest, tags *kmsg.Tags) ([]byte, error) {
+	principal, token, ok := decodePrincipal(req.RequestPrincipal)
 	if !ok {
 		return nil, kerr.PrincipalDeserializationFailure
 	}
@@ -42,6 +43,7 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}
+	inner.DelegationToken = token
 	response, err := a.forwardable[inner.Key](a, inner)
 	if errors.Is(err, errUnknownElement) {
 		return nil, kerr.UnsupportedVersion // makes the broker close the client's connection
@@ -52,17 +54,22 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 		}
 		response = failedResponse(inner.Msg, err)
 	}
+	// Clients read events only from brokers, so a controller-only node also lets the broker record its denials.
+	if len(inner.Denials()) > 0 && a.node.OwnBroker < 0 {
+		denials, _ := json.Marshal(inner.Denials()) // cannot fail
+		tags.Set(wire.TagDenials, denials)
+	}
 	response.SetVersion(inner.Version)
 	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
 	return response.AppendTo(data), nil
 }
 
 // decodePrincipal reads DefaultPrincipalData, version 0.
-func decodePrincipal(data []byte) (security.Principal, bool) {
+func decodePrincipal(data []byte) (principal security.Principal, token, ok bool) {
 	reader := kbin.Reader{Src: data}
 	version := reader.Int16()
-	principal := security.Principal{Type: reader.CompactString(), Name: reader.CompactString()}
-	reader.Bool()
+	principal = security.Principal{Type: reader.CompactString(), Name: reader.CompactString()}
+	token = reader.Bool()
 	kmsg.SkipTags(&reader)
-	return principal, reader.Complete() == nil && version == 0
+	return principal, token, reader.Complete() == nil && version == 0
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -43,11 +42,23 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
-	if session, err := sessions.begin(req); err != nil {
-		resp.ErrorCode = sessionErrorCode(err)
-	} else {
-		release = a.fetch(r, req, resp, session)
+	follower := req.ReplicaID >= 0 && authorizeNode(r)
+	maxBytes, withinQuota := r.AdmitFetch()
+	req.MaxBytes = min(req.MaxBytes, maxBytes)
+	if !withinQuota && req.SessionEpoch == initialSessionEpoch {
+		req.SessionEpoch = finalSessionEpoch // a new session would need a response with every partition
 	}
+	if session, err := sessions.begin(req, fetcher{r.Principal, follower}); err != nil {
+		resp.ErrorCode = sessionErrorCode(err)
+	} else if withinQuota {
+		release = a.fetch(r, req, resp, session)
+	} else {
+		resp.SessionID = session.sessionID
+	}
+	if r.Metered() && withinQuota {
+		r.ChargeFetch(resp.Size())
+	}
+	resp.ThrottleMillis = r.Charge()
 	// The read results, about half of the cost, stay in memory until the response is sent.
 	if !r.TrySending(cost/2 + int64(resp.BufferSize())) {
 		resp.NoCopy = true
@@ -78,7 +89,10 @@ func (a *brokerAPI) fetch(
 	if len(rejected) > 0 {
 		query.MaxWait = 0 // return errors without waiting for other partitions
 	}
-	result := a.Replicas.Fetch(r.Context(), query)
+	ctx := r.Context()
+	r.StartClock()
+	result := a.Replicas.Fetch(ctx, query)
+	r.DiscountWait(result.Waited)
 	a.fetchResponse(r, req, resp, session, rejected, result)
 	return result.Release
 }
@@ -101,7 +115,7 @@ func (a *brokerAPI) admitFetch(
 	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
 ) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
-	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
+	clusterDenied := req.ReplicaID >= 0 && !session.follower
 	rejected := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {
@@ -119,7 +133,7 @@ func (a *brokerAPI) admitFetch(
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
 			rejected[i] = kerr.UnknownTopicID
-		case req.ReplicaID < 0 && !authorizeTopic(r, security.Read, name):
+		case req.ReplicaID < 0 && !authorizeConsume(r, name):
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
 			rejected[i] = kerr.UnsupportedCompressionType

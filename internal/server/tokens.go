@@ -12,10 +12,13 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Delegation tokens (KIP-48, KIP-900) are stored in the metadata log. Their APIs require an authenticated listener.
+// Delegation tokens (KIP-48, KIP-900) are stored in the metadata log. Their APIs require an authenticated client.
 
-// allowsTokens reports whether the request's connection may use the delegation token APIs.
-func allowsTokens(r *network.Request) bool { return r.Protected() }
+// allowsTokens reports whether the request's client may use the delegation token APIs. A token must not be able to
+// create or renew tokens, or it would never expire.
+func allowsTokens(r *network.Request) bool {
+	return r.Principal != security.Anonymous && !r.DelegationToken
+}
 
 // tokenOwner returns the requested token owner, which defaults to the client.
 func tokenOwner(r *network.Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
@@ -106,7 +109,7 @@ func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error
 }
 
 // describedTokens lists the tokens of the requested owners, or of all owners. A token is visible to its owner, its
-// renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
+// requester, its renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
 func describedTokens(
 	r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string,
 ) *kmsg.DescribeDelegationTokenResponse {
@@ -126,14 +129,14 @@ func describedTokens(
 	self := r.Principal.String()
 	found := controller.DescribeDelegationTokens(image, secret, func(token *metadata.DelegationTokenRecord) bool {
 		concerns := func(principal string) bool {
-			return principal == token.Owner || slices.Contains(token.Renewers, principal)
+			return principal == token.Owner || principal == token.Requester || slices.Contains(token.Renewers, principal)
 		}
 		if req.Owners != nil && !slices.ContainsFunc(owners, concerns) {
 			return false
 		}
 		return concerns(self) ||
-			r.Authorize(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
-			r.Authorize(security.DescribeTokens, security.Resource{Type: security.User, Name: token.Owner})
+			r.Permits(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
+			r.Permits(security.DescribeTokens, security.Resource{Type: security.User, Name: token.Owner})
 	})
 	for _, one := range found {
 		detail := kmsg.NewDescribeDelegationTokenResponseTokenDetail()

@@ -54,6 +54,8 @@ type cluster struct {
 	nodes map[int]*node.Node
 	// separateRoles makes nodes 1 to 3 controllers only, and nodes from 11 up brokers only.
 	separateRoles bool
+	// ownSettings, if set, returns further settings of a node.
+	ownSettings func(id int) []string
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -85,6 +87,9 @@ func (tr *cluster) try(ctx context.Context, i int, w *bytes.Buffer, set ...strin
 	case tr.separateRoles:
 		set = append([]string{"process.roles=controller"}, set...)
 		role = fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[i])
+	}
+	if tr.ownSettings != nil {
+		set = append(tr.ownSettings(i), set...)
 	}
 	c, _, err := config.Parse(config.Sources{DataDir: tr.dataDir(i), Set: append([]string{
 		role, "http.listen=", fmt.Sprint("node.id=", i),

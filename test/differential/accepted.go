@@ -194,7 +194,7 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
 		}},
-	{"inactive-settings", "Kafka accepts settings of share groups, streams groups and tiered storage; Stele returns INVALID_CONFIG", "These settings would have no effect", always,
+	{"inactive-settings", "Kafka accepts settings of share groups and streams groups; Stele returns INVALID_CONFIG", "These settings would have no effect", always,
 		func(f Finding) bool {
 			return f.Key == 44 && alters(f.Request, "share.auto.offset.reset") && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 40
 		}},
