@@ -86,7 +86,7 @@ sim-control:
 sim-cluster:
 	$(call simulate,6,./test/sim/cluster,TestClusterSim)
 sim-tier:
-	$(call simulate,10,./test/sim/cluster,TestTierSim)
+	$(call simulate,25,./test/sim/cluster,TestTierSim)
 sim-consumer:
 	$(call simulate,10,./test/sim/cluster,TestConsumerModel)
 

@@ -98,7 +98,8 @@ func New(o Options) *Manager {
 	}
 	m.bucket = Bucket{m.meter, o.Bucket.ClusterID}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
-	m.settings.Store(new(o.Settings(metadata.EmptyImage())))
+	m.image.Store(metadata.EmptyImage())
+	m.settings.Store(new(o.Settings(m.image.Load())))
 	m.pages, m.trailers = newCache[[]Entry](m, documentCacheBytes), newCache[*Trailer](m, documentCacheBytes)
 	m.chunks = newChunkCache(m)
 	m.spawn(m.probe)
@@ -129,13 +130,10 @@ func (m *Manager) Close() {
 // delta is the change that led to img, or nil.
 func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	previous := m.image.Swap(img)
-	everything := delta == nil || previous == nil || delta.Base() != previous
+	everything := delta == nil || delta.Base() != previous
 	if everything || len(delta.Configs) > 0 {
 		m.settings.Store(new(m.o.Settings(img)))
 		m.chunks.resize()
-	}
-	if previous == nil {
-		return
 	}
 	if !everything {
 		for id, change := range delta.Topics {

@@ -259,6 +259,9 @@ func (w *worker) offload(r log.Remote) (blocked bool, err error) {
 
 // refresh reads the manifest, lets the log adopt its start offset and epochs, and makes it available to readers.
 func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
+	p.mu.Lock()
+	before := p.manifest
+	p.mu.Unlock()
 	m, _, err := p.m.readManifest(ctx, p.id)
 	if err != nil {
 		return nil, err
@@ -270,7 +273,7 @@ func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.manifest == nil || m.Sequence > p.manifest.Sequence {
+	if p.manifest == before || m.Sequence > p.manifest.Sequence { // a concurrent commit may be newer
 		p.manifest = m
 	}
 	return m, nil

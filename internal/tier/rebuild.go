@@ -96,8 +96,9 @@ func (w *worker) takeOver() error {
 	}
 	if err = w.continueRemote(); err == nil || !empty && !time.Now().Before(deadline) {
 		w.replica.Lead(w.role)
+		return err
 	}
-	return err
+	return fmt.Errorf("the new leader may lack uploaded records, so the partition is unavailable for now: %w", err)
 }
 
 // continueRemote moves the log to the end of the remote log if it is a prefix of it.

@@ -29,7 +29,7 @@ func (t *task) finished(err error, subject ledger.Entry) time.Duration {
 	m, limit := t.m, min(maxBackoff, max(t.m.o.Interval, time.Second))
 	switch {
 	case errors.Is(err, context.Canceled), errors.Is(err, ErrRoleChanged), errors.Is(err, log.ErrClosed),
-		errors.Is(err, errInactive):
+		errors.Is(err, errInactive), errors.Is(err, ErrConflict): // all are normal during a leader change
 		limit = time.Second
 	case t.failing != (err != nil):
 		t.failing = err != nil

@@ -29,8 +29,8 @@ type probe struct {
 }
 
 func allProbes() []probe {
-	return slices.Concat(tierProbes, topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes,
-		authorizerProbes)
+	return slices.Concat(topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes,
+		authorizerProbes, tierProbes)
 }
 
 // A change is one way to apply a setting. Without a kind, it is static.

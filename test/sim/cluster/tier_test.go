@@ -135,22 +135,90 @@ func (r *remoteTier) injectFault() {
 	f := &storeFault{kind: w.rng.IntN(storeFaultKinds), percent: []int{20, 50, 100}[w.rng.IntN(3)]}
 	d, only := w.upTo([]time.Duration{10 * time.Second, 45 * time.Second}[w.rng.IntN(5)/4]), w.rng.IntN(len(w.hosts)+2)
 	w.lines.logf("store fault %d for %d%% of the requests of node %d (0 or 5: all) for %s", f.kind, f.percent, only, d)
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	for _, h := range w.hosts {
 		if h.id == only || only < 1 || only > len(w.hosts) {
-			r.faults[h.id] = f
+			r.setFault(h.id, f, d)
 		}
 	}
-	w.after(d, func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		for id, active := range r.faults {
-			if active == f {
-				delete(r.faults, id)
-			}
+}
+
+// setFault applies f to a host for d.
+func (r *remoteTier) setFault(host int, f *storeFault, d time.Duration) {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	r.faults[host] = f
+	r.w.after(d, func() {
+		r.w.mu.Lock()
+		defer r.w.mu.Unlock()
+		if r.faults[host] == f {
+			delete(r.faults, host)
 		}
 	})
+}
+
+// electStaleReplicas repeatedly lets a follower miss uploaded records and then leaves it as the only replica, usually
+// without access to the store. Sometimes it fails in turn, so that the first history returns.
+func (r *remoteTier) electStaleReplicas() {
+	w, c := r.w, r.w.newClient("stale", 71)
+	for c.rest(w.load, 45*time.Second) {
+		replicas, leader := w.replicasOf("events", int32(c.rng.IntN(2)))
+		stale := w.hosts[replicas[c.rng.IntN(len(replicas))]-1]
+		l := stale.now()
+		if l == nil || stale.id == int(leader) || !r.during(25*time.Second, func() { l.lagging.Store(int64(25 * time.Second)) }) {
+			continue
+		}
+		// Only the brokers' log directories fail, because the controllers must stay available.
+		var others []*process
+		for _, id := range replicas {
+			if other := w.hosts[id-1].now(); other != nil && other != l {
+				others = append(others, other)
+			}
+		}
+		w.lines.logf("node %d is to be the only replica of a partition of events", stale.id)
+		fault := &storeFault{kind: storeRejects, percent: 100 * min(1, c.rng.IntN(3))}
+		r.during(45*time.Second, func() {
+			r.setFault(stale.id, fault, 40*time.Second)
+			l.lagging.Store(0)
+			for _, other := range others {
+				other.loseReplicas("events")
+			}
+		})
+		if c.rng.IntN(2) == 0 {
+			l.loseReplicas("events")
+			others = append(others, l)
+		}
+		for _, other := range others {
+			other.h.crash(other, vfs.LoseNothing, false, w.pauseOf(other.h.id))
+		}
+	}
+}
+
+// during calls f and waits for d, unless faults have ended.
+func (r *remoteTier) during(d time.Duration, f func()) bool {
+	select {
+	case <-r.w.quiet:
+		return false
+	default:
+	}
+	f()
+	select {
+	case <-r.w.quiet:
+	case <-time.After(d):
+	}
+	return true
+}
+
+// loseReplicas takes the log directories that hold a topic offline until the process ends.
+func (l *process) loseReplicas(topic string) {
+	n := l.node.Load()
+	if n == nil || !l.ready.Load() {
+		return
+	}
+	for _, dir := range n.Replicas().DescribeLogDirs() {
+		if slices.ContainsFunc(dir.Replicas, func(r replica.ReplicaDescription) bool { return r.Topic == topic }) {
+			n.Replicas().DirectoryOffline(dir.Path, errors.New("simulated failure"))
+		}
+	}
 }
 
 // storeClient is one process's connection to the store.

@@ -328,6 +328,9 @@ func (w *world) run() {
 	w.startAdmin()
 	if w.remote != nil {
 		w.running.Go(w.remote.readRandomly)
+		if w.seed%4 >= 2 {
+			w.running.Go(w.remote.electStaleReplicas)
+		}
 	}
 	end := time.Now().Add(faultTime)
 	for time.Now().Before(end) && w.failure() == nil {
