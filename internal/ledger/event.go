@@ -40,12 +40,12 @@ const (
 	Admin           Kind = "admin"             // an administrative request changed a topic, group or node
 	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
 	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
+	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 	Access          Kind = "access"            // an ACL, credential or quota was changed
 	Token           Kind = "token"             // a delegation token was created, renewed or expired
 	Denied          Kind = "denied"            // a client was denied access or failed to authenticate
 	Security        Kind = "security"          // a node's certificates or credentials changed, expire or were rejected
 	Throttle        Kind = "throttle"          // a client exceeded a quota
-	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 )
 
 // Kinds lists all kinds.

@@ -217,10 +217,6 @@ var descriptions = map[Reason]string{
 	LogLost:          "log lost",
 	LogUncleanable:   "log not cleanable",
 
-	NoAllowACL:    "no ACL allows it",
-	DenyACL:       "an ACL denies it",
-	ACLsNotLoaded: "this node has not loaded the ACLs yet, and allows only super.users",
-
 	RemoteStoreFailed:    "tiered storage failed; retrying, and keeping local segments until they are uploaded",
 	RemoteStoreRecovered: "tiered storage has recovered",
 	TopicRestored:        "topic restored from the remote tier",
@@ -229,6 +225,9 @@ var descriptions = map[Reason]string{
 	RemoteLogTruncated:   "remote log truncated: the leader does not have these records",
 	RemoteRecordsLost:    "records are in neither tier; consumers skip them",
 	RemoteObjectDamaged:  "remote object is missing or corrupt; restore it, or skip it with DeleteRecords",
+	NoAllowACL:           "no ACL allows it",
+	DenyACL:              "an ACL denies it",
+	ACLsNotLoaded:        "this node has not loaded the ACLs yet, and allows only super.users",
 }
 
 // levels has the log level of each reason above info.
@@ -238,11 +237,11 @@ var levels = map[Reason]slog.Level{
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
-	ReloadRejected: slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
-	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
 
 	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
 	RemoteObjectDamaged: slog.LevelError,
+	ReloadRejected:      slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
+	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.

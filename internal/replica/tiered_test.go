@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -8,7 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// A replica of a tiered topic is offline, whether it is open, found at start or newly assigned. Its records are kept.
+// Without a store, a replica of a tiered topic is offline, whether it is open, found at start or newly assigned. Its
+// records are kept.
 func TestTieredReplicasStayOffline(t *testing.T) {
 	t.Parallel()
 	lost := make(chan kafka.UUID, 10)
@@ -64,4 +66,16 @@ func TestTieredReplicasStayOffline(t *testing.T) {
 	if end := n.partition("t").Positions().End; end != 3 {
 		t.Errorf("the log ends at %d", end)
 	}
+}
+
+// A broker with a store of its own still refuses a replica in a cluster in which Apache Kafka tiers.
+func TestKafkasRemoteTierIsNotShared(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.replay(&metadata.TopicRecord{Name: kafkaTierTopic, TopicID: topicID("remote")}, &metadata.ConfigRecord{
+			ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "remote.storage.enable", Value: new("true"),
+		})
+		if _, err := c.broker(1).m.Partition("t", 0); !errors.Is(err, ErrTiered) {
+			t.Errorf("got %v", err)
+		}
+	})
 }

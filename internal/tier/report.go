@@ -60,10 +60,10 @@ func (p *Partition) report() (r PartitionReport, leads bool) {
 	return r, true
 }
 
-// interrupted reports whether err only postpones a task, and is no failure of the store.
+// interrupted reports whether err only postpones a task, as is normal during a leader change.
 func interrupted(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, ErrRoleChanged) || errors.Is(err, log.ErrClosed) ||
-		errors.Is(err, errInactive)
+		errors.Is(err, errInactive) || errors.Is(err, ErrConflict)
 }
 
 // noteOutcome keeps the result of a round for Report.

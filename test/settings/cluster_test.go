@@ -27,11 +27,12 @@ import (
 // cluster runs real nodes on in-memory disks and an in-memory network. Node 1 is a broker and the only controller;
 // the others are brokers. It must be used inside a synctest bubble.
 type cluster struct {
-	t        *testing.T
-	network  *simnet.Network
-	settings []string // "name=value" for all nodes, or "ID:name=value" for one
-	nodes    map[int]*testNode
-	skew     atomic.Int64 // nanoseconds added to the nodes' wall clock
+	t          *testing.T
+	network    *simnet.Network
+	settings   []string // "name=value" for all nodes, or "ID:name=value" for one
+	nodes      map[int]*testNode
+	sharedDisk *vfs.Mem     // see store
+	skew       atomic.Int64 // nanoseconds added to the nodes' wall clock
 
 	mu sync.Mutex
 	// trace has one line per log message, file operation, socket option and request between nodes.
@@ -59,6 +60,7 @@ var baseSettings = []string{
 
 func newCluster(t *testing.T, settings ...string) *cluster {
 	c := &cluster{t: t, network: simnet.New(1), settings: settings, nodes: map[int]*testNode{}}
+	c.sharedDisk = vfs.NewMem()
 	t.Cleanup(func() {
 		for id := range c.nodes {
 			c.kill(id)
@@ -107,7 +109,7 @@ func (c *cluster) start(id int) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
 	n.Node, err = node.Start(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), node.Options{
-		FS: n.fs, Now: c.now,
+		FS: n.fs, Now: c.now, Store: c.store(),
 		Listen: func(network, addr string) (net.Listener, error) {
 			l, err := n.host.Listen(network, addr)
 			return tracedListener{l, c}, err

@@ -1,0 +1,136 @@
+package log
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/producer"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// openTiered opens the log /d/t-0 without checkpoints. Each batch gets a segment of its own.
+func openTiered(t *testing.T, fsys vfs.FS) *Log {
+	t.Helper()
+	c := DefaultConfig()
+	c.Tiered, c.SegmentBytes = true, 100
+	l, err := Open(Options{
+		FS: fsys, Dir: "/d/t-0", Config: c, RecoveryPoint: -1, LogStart: -1, HighWatermark: -1,
+		Logger: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// fourProducers appends offsets 0 to 3 in epoch 1, each from another producer.
+func fourProducers(t *testing.T, disk *vfs.Mem, fsys vfs.FS) *Log {
+	if err := disk.MkdirAll("/d", 0o755); err != nil || disk.SyncDir("/") != nil {
+		t.Fatal(err)
+	}
+	l := openTiered(t, fsys)
+	for id := range int64(4) {
+		b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: id}})
+		_ = b.Append(time.Now().UnixMilli(), nil, nil, nil) // cannot fail
+		if _, err := l.AppendAsLeader(b.Bytes(), 1, AppendOptions{Alone: true}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := l.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+func describeTiered(l *Log) string {
+	v := l.View()
+	defer v.Release()
+	return fmt.Sprintf("%d %d %d %v %d", v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs, l.ProducerCount())
+}
+
+// afterEachCrash calls check with the log that is recovered after a power loss before each file operation of change,
+// and after the last one.
+func afterEachCrash(t *testing.T, change func(*Log) error, check func(recovered *Log, completed bool)) {
+	disk := vfs.NewMem()
+	fault := vfs.NewFault(disk)
+	l := fourProducers(t, disk, fault)
+	crash := func(completed bool) {
+		for seed := range uint64(8) {
+			check(openTiered(t, disk.CrashClone(vfs.LoseSome, seed)), completed)
+		}
+		check(openTiered(t, disk.CrashClone(vfs.LoseUnsynced, 0)), completed)
+	}
+	fault.Watch(func(vfs.Operation) *vfs.Failure { crash(false); return nil })
+	if err := change(l); err != nil {
+		t.Fatal(err)
+	}
+	crash(true)
+}
+
+func TestCrashDuringOffloadKeepsTheLogStartEpochsAndProducers(t *testing.T) {
+	epochs, _ := epoch.New(epoch.Entry{Epoch: 1})
+	afterEachCrash(t, func(l *Log) error {
+		_, err := l.Offload(time.Now(), Remote{End: 3, Epochs: epochs}, -1, 1)
+		return err
+	}, func(l *Log, completed bool) {
+		v := l.View()
+		defer v.Release()
+		if got := describeTiered(l); got != fmt.Sprint("0 ", v.LocalLogStartOffset, " 4 {1:0} 4") ||
+			completed && v.LocalLogStartOffset != 3 {
+			t.Fatalf("recovered %s", got)
+		}
+	})
+}
+
+func TestCrashDuringARebuildLeavesAPrefixOrTheNewState(t *testing.T) {
+	epochs, _ := epoch.New(epoch.Entry{Epoch: 1}, epoch.Entry{Epoch: 5, StartOffset: 50})
+	snapshot := producer.FormatSnapshot(&producer.Table{ByID: map[int64]*producer.State{9: {ID: 9, TxnFirstOffset: -1}}})
+	afterEachCrash(t, func(l *Log) error {
+		return l.StartAfterRemote(Remote{End: 100, Epochs: epochs}, snapshot, "test")
+	}, func(l *Log, completed bool) {
+		v := l.View()
+		defer v.Release()
+		if got := describeTiered(l); got != "0 100 100 {1:0, 5:50} 1" && (completed || v.EndOffset > 4) {
+			t.Fatalf("recovered %s", got)
+		}
+	})
+}
+
+func TestOffloadDeletesOnlyWhatTheSameHistoryHasUploaded(t *testing.T) {
+	for name, c := range map[string]struct {
+		start, end int64
+		epochs     []epoch.Entry
+		want       int64
+	}{
+		"nothing uploaded":    {0, 0, nil, 0},
+		"partly uploaded":     {0, 2, []epoch.Entry{{Epoch: 1}}, 2},
+		"other history":       {0, 4, []epoch.Entry{{Epoch: 0}}, 0},
+		"diverges at 1":       {0, 4, []epoch.Entry{{Epoch: 1}, {Epoch: 2, StartOffset: 1}}, 1},
+		"remote starts later": {2, 4, []epoch.Entry{{Epoch: 1, StartOffset: 2}}, 0},
+	} {
+		disk := vfs.NewMem()
+		l := fourProducers(t, disk, disk)
+		epochs, _ := epoch.New(c.epochs...)
+		blocked, err := l.Offload(time.Now(), Remote{c.start, c.end, epochs}, -1, 1)
+		if got := describeTiered(l); err != nil || !blocked || got != fmt.Sprint("0 ", c.want, " 4 {1:0} 4") {
+			t.Errorf("%s: %s, blocked=%t, %v", name, got, blocked, err)
+		}
+	}
+}
+
+// A higher log start offset would make this replica, as leader, delete the remote records below it.
+func TestTruncationBelowTheLocalLogKeepsTheLogStart(t *testing.T) {
+	disk := vfs.NewMem()
+	l := fourProducers(t, disk, disk)
+	epochs, _ := epoch.New(epoch.Entry{Epoch: 1})
+	if _, err := l.Offload(time.Now(), Remote{End: 3, Epochs: epochs}, -1, 1); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.TruncateTo(2, "test"); err != nil || describeTiered(l) != "0 0 0 {} 0" {
+		t.Errorf("%s, %v", describeTiered(l), err)
+	}
+}
