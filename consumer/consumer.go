@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"net"
 	"regexp"
 	"slices"
 	"sync"
@@ -14,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/stelelog/stele/internal/diagnose"
 )
 
 // Consumer reads records from a set of partitions. Only one goroutine at a time may call Poll or Records; all other
@@ -53,6 +56,7 @@ type Consumer struct {
 	released     map[TopicPartition]boundPosition // last positions of partitions that are no longer assigned
 	events       []ResetEvent
 	raised       []error
+	rejected     *AuthenticationError // the latest TLS or SASL failure
 	stats        Stats
 	warned       map[TopicPartition]bool // a commit without an epoch was logged
 	idleSince    time.Time               // when the last Poll returned; zero during Poll
@@ -114,15 +118,7 @@ func New(o Options) (*Consumer, error) {
 		kgo.MaxVersions(versions), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
 		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(maxResponse),
 	}
-	if o.TLS != nil {
-		options = append(options, kgo.DialTLSConfig(o.TLS))
-	}
-	if o.Dialer != nil {
-		options = append(options, kgo.Dialer(o.Dialer))
-	}
-	if len(o.SASL) > 0 {
-		options = append(options, kgo.SASL(o.SASL...))
-	}
+	options = append(options, c.connector().Options()...)
 	var err error
 	if c.client, err = kgo.NewClient(options...); err != nil {
 		return nil, err
@@ -133,6 +129,36 @@ func New(o Options) (*Consumer, error) {
 	}
 	c.wg.Go(c.requestLoop)
 	return c, nil
+}
+
+// connector opens the client's connections, and reports TLS and SASL failures to Poll.
+func (c *Consumer) connector() *diagnose.Connector {
+	const dialTimeout = 10 * time.Second
+	connector := &diagnose.Connector{
+		Transport: c.o.Dialer, TLS: c.o.TLSHandshake, SASL: c.o.SASL,
+		OnFailure: func(err *diagnose.Error, _ bool) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.rejected = &AuthenticationError{Broker: err.Addr, Problem: err.Problem, Err: err.Cause}
+			c.raise(c.rejected)
+			c.wakeAll()
+		},
+	}
+	if connector.Transport == nil {
+		connector.Transport = (&net.Dialer{Timeout: dialTimeout}).DialContext
+	}
+	if connector.TLS == nil && c.o.TLS != nil {
+		connector.TLS = diagnose.HandshakeWith(c.o.TLS)
+	}
+	return connector
+}
+
+// lastRejection returns the latest authentication failure, or nil. A blocking call compares it with the one at its
+// start, so that it fails instead of retrying.
+func (c *Consumer) lastRejection() *AuthenticationError {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.rejected
 }
 
 const keyOffsetEpoch = 23

@@ -82,6 +82,22 @@ func (e *PartitionError) Error() string {
 // Unwrap returns e.Err.
 func (e *PartitionError) Unwrap() error { return e.Err }
 
+// AuthenticationError reports a TLS or SASL failure, such as a wrong password, an expired certificate or plaintext sent
+// to a TLS port. Poll returns it as soon as it occurs. The consumer keeps retrying, in case the cause is corrected.
+type AuthenticationError struct {
+	Broker  string // host:port
+	Problem string // what is wrong and what to do
+	Err     error  // such as kerr.SaslAuthenticationFailed or an error of package x509
+}
+
+// Error implements the error interface.
+func (e *AuthenticationError) Error() string {
+	return "consumer: cannot connect to " + e.Broker + ": " + e.Problem
+}
+
+// Unwrap returns e.Err.
+func (e *AuthenticationError) Unwrap() error { return e.Err }
+
 // CorruptRecordError reports that the batch at Offset failed its CRC check or could not be decoded. The consumer does
 // not advance past it and fetches it again; call Seek to skip it.
 type CorruptRecordError struct {

@@ -221,8 +221,12 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	req.AllowAutoTopicCreation = c.o.AllowAutoCreateTopics
 	ctx, cancel := context.WithTimeout(ctx, c.o.RequestTimeout)
 	defer cancel()
+	before := c.lastRejection()
 	resp, err := req.RequestWith(ctx, c.client)
 	if err != nil {
+		if rejected := c.lastRejection(); rejected != before {
+			return nil, rejected
+		}
 		return nil, err
 	}
 	c.mu.Lock()

@@ -149,9 +149,13 @@ type Options struct {
 
 	// TLS configures TLS for broker connections. Nil means plaintext.
 	TLS *tls.Config
-	// SASL lists the authentication mechanisms in order of preference.
+	// TLSHandshake, if set, is used instead of TLS to secure a connection to address (host:port). Package clientconfig
+	// sets it, and SASL, from a Kafka client's properties file.
+	TLSHandshake func(ctx context.Context, conn net.Conn, address string) (net.Conn, error)
+	// SASL lists the authentication mechanisms in order of preference. A connection authenticates again before its
+	// session expires (KIP-368).
 	SASL []sasl.Mechanism
-	// Dialer, if set, opens broker connections and is responsible for TLS.
+	// Dialer, if set, opens broker connections. TLS, if configured, is added on top.
 	Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 }
 

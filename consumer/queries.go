@@ -80,8 +80,12 @@ func (c *Consumer) query(
 			return nil, err
 		}
 		for node, batch := range byNode {
+			before := c.lastRejection()
 			responses, err := c.listOffsets(ctx, node, batch)
 			if err != nil {
+				if rejected := c.lastRejection(); rejected != before {
+					return nil, rejected
+				}
 				last = err
 				continue
 			}
@@ -144,9 +148,10 @@ func (c *Consumer) leaders(
 }
 
 // Position returns the position of the next record to consume from a partition. It blocks while the position is being
-// looked up or validated. It fails with a [NotAssignedError], the error that stopped the partition, [ErrClosed] or the
-// error of ctx.
+// looked up or validated. It fails with a [NotAssignedError], the error that stopped the partition, an
+// [AuthenticationError], [ErrClosed] or the error of ctx.
 func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, error) {
+	before := c.lastRejection()
 	for {
 		c.mu.Lock()
 		c.advancePositions()
@@ -158,6 +163,9 @@ func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, e
 			err = &NotAssignedError{[]TopicPartition{tp}}
 		} else {
 			pos, usable, err = p.m.pos, p.m.usable(), p.m.err
+		}
+		if err == nil && !usable && c.rejected != before {
+			err = c.rejected
 		}
 		changed := c.changes
 		c.mu.Unlock()

@@ -27,6 +27,7 @@ type Dialer struct {
 	failed    map[string]error
 	tries     map[string]int // failed attempts by address
 	giveUp    context.CancelFunc
+	rejected  error // the latest TLS or SASL failure
 }
 
 // NewDialer returns a Dialer for a client with these bootstrap addresses (host:port).
@@ -89,10 +90,22 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	return conn, err
 }
 
+// Rejected records a TLS or SASL failure for Explain, and cancels the context of CancelWhenUnreachable.
+func (d *Dialer) Rejected(err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.rejected = err; d.giveUp != nil {
+		d.giveUp()
+	}
+}
+
 // Explain replaces the non-nil err with a diagnosis and advice if it was caused by a connection problem.
 func (d *Dialer) Explain(err error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.rejected != nil {
+		return d.rejected
+	}
 	bootstrapped := slices.ContainsFunc(d.Bootstrap, func(addr string) bool { return d.reached[addr] })
 	for addr, cause := range d.failed {
 		switch {
@@ -119,7 +132,7 @@ func (d *Dialer) Explain(err error) error {
 		return fmt.Errorf(
 			"%w: no controller is active; a majority of the voters must be running: check their /readyz and logs", err)
 	case errors.As(err, &closed):
-		return fmt.Errorf("%s closed the connection at the first request: it may not be a client listener, or may require TLS or SASL",
+		return fmt.Errorf("%s closed the connection at the first request: it may not be a client listener, or a connection limit was reached",
 			strings.Join(d.Bootstrap, ","))
 	}
 	return err

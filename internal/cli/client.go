@@ -1,10 +1,13 @@
 package cli
 
 import (
+	"cmp"
 	"context"
-	"crypto/tls"
+	"fmt"
+	"maps"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -12,33 +15,46 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl"
 
+	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/diagnose"
 	"github.com/stelelog/stele/internal/saturate"
 )
+
+// clientSettings are the settings of a command's clients, from --command-config or a profile.
+type clientSettings struct {
+	*clientconfig.Config
+	bootstrap []string
+	id, rack  string
+	timeout   time.Duration // 0 for the default
+}
 
 // connect creates the client for one command. options override the shared ones.
 func (e *env) connect(
 	cmdFlags interface{ Changed(string) bool }, options ...kgo.Opt,
 ) (*kgo.Client, *admin.Dialer, error) {
-	bootstrap, shared, err := e.clientConfig(cmdFlags.Changed("bootstrap-server"))
+	s, err := e.clientSettings(cmdFlags.Changed("bootstrap-server"))
 	if err != nil {
 		return nil, nil, err
 	}
-	if len(bootstrap) == 0 {
-		return nil, nil, usagef("--bootstrap-server is empty: write host:port, such as 127.0.0.1:9092")
+	d := admin.NewDialer(s.bootstrap)
+	connector := &diagnose.Connector{
+		Transport: d.Dial, TLS: s.TLSHandshake, SASL: s.SASL,
+		OnFailure: func(err *diagnose.Error, anyServed bool) {
+			// Once one broker works, a command may still have a partial result.
+			if d.Rejected(err); !anyServed {
+				e.abort(err)
+			}
+		},
 	}
-	for _, addr := range bootstrap {
-		if host, port, err := net.SplitHostPort(addr); err != nil || host == "" || !isPort(port) {
-			return nil, nil, usagef("--bootstrap-server %s: write host:port, such as 127.0.0.1:9092", addr)
-		}
+	shared := append(connector.Options(), kgo.SeedBrokers(s.bootstrap...), kgo.ClientID(s.id), kgo.Rack(s.rack),
+		kgo.RetryTimeout(admin.RequestTimeout), kgo.MetadataMinAge(20*time.Millisecond))
+	if s.timeout > 0 {
+		shared = append(shared, kgo.RequestTimeoutOverhead(s.timeout))
 	}
-	d := admin.NewDialer(bootstrap)
-	shared = append(shared, kgo.SeedBrokers(bootstrap...), kgo.Dialer(d.Dial), kgo.RetryTimeout(admin.RequestTimeout),
-		kgo.MetadataMinAge(20*time.Millisecond))
 	client, err := kgo.NewClient(append(shared, options...)...)
 	if err != nil {
 		return nil, nil, usageError{err}
@@ -48,19 +64,15 @@ func (e *env) connect(
 
 // consumerOptions converts the shared client settings for package consumer.
 func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consumer.Options, *admin.Dialer, error) {
-	client, d, err := e.connect(cmdFlags)
+	s, err := e.clientSettings(cmdFlags.Changed("bootstrap-server"))
 	if err != nil {
 		return consumer.Options{}, nil, err
 	}
-	defer client.Close()
-	o := consumer.Options{BootstrapServers: d.Bootstrap, RetryBackoff: 20 * time.Millisecond}
-	o.ClientID, _ = client.OptValue(kgo.ClientID).(string)
-	o.ClientRack, _ = client.OptValue(kgo.Rack).(string)
-	o.RequestTimeout, _ = client.OptValue(kgo.RequestTimeoutOverhead).(time.Duration)
-	o.TLS, _ = client.OptValue(kgo.DialTLSConfig).(*tls.Config)
-	o.SASL, _ = client.OptValue(kgo.SASL).([]sasl.Mechanism)
-	o.Dialer, _ = client.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
-	return o, d, nil
+	d := admin.NewDialer(s.bootstrap)
+	return consumer.Options{
+		BootstrapServers: s.bootstrap, ClientID: s.id, ClientRack: s.rack, RetryBackoff: 20 * time.Millisecond,
+		RequestTimeout: cmp.Or(s.timeout, 10*time.Second), Dialer: d.Dial, TLSHandshake: s.TLSHandshake, SASL: s.SASL,
+	}, d, nil
 }
 
 func isPort(text string) bool {
@@ -68,48 +80,89 @@ func isPort(text string) bool {
 	return err == nil && port > 0
 }
 
-// clientConfig parses --command-config. Unsupported settings are rejected rather than ignored.
-func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []kgo.Opt, err error) {
-	bootstrap = e.bootstrap
-	if e.commandConfig == "" {
-		return bootstrap, []kgo.Opt{kgo.ClientID("stele")}, nil
+// clientProperties returns the properties of --command-config or of the selected profile, and a name for messages.
+func (e *env) clientProperties() (properties map[string]string, source string, err error) {
+	if e.commandConfig != "" {
+		if e.profile != "" {
+			return nil, "", usagef("--command-config and --profile cannot be combined")
+		}
+		if properties, err = readProperties(e.commandConfig); err != nil {
+			return nil, "", usagef("--command-config: %w", err)
+		}
+		return properties, "--command-config " + e.commandConfig, nil
 	}
-	text, err := os.ReadFile(e.commandConfig)
+	profiles, err := openProfiles()
+	if err != nil && cmp.Or(e.profile, os.Getenv("STELE_PROFILE")) == "" {
+		return nil, "", nil // no home directory, as in many containers
+	} else if err != nil {
+		return nil, "", err
+	}
+	if name := profiles.selected(e.profile); name != "" {
+		properties, err = profiles.read(name)
+		source = "profile " + name
+	}
+	return properties, source, err
+}
+
+// clientSettings loads the settings on first use. It warns about those that no command uses, since the file of an
+// application also configures its producer or consumer.
+func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
+	if e.client != nil {
+		return e.client, nil
+	}
+	properties, source, err := e.clientProperties()
 	if err != nil {
-		return nil, nil, usagef("--command-config: %w", err)
+		return nil, err
 	}
-	clientID := "stele"
-	for _, setting := range config.ParseProperties(string(text)) {
-		name, value := setting.Key, setting.Value
-		switch name {
+	s := &clientSettings{bootstrap: e.bootstrap, id: "stele"}
+	if s.Config, err = clientconfig.New(properties); err != nil {
+		return nil, usagef("%s: %w", source, err)
+	}
+	var unused []string
+	bootstrapSource := "--bootstrap-server"
+	for _, name := range slices.Sorted(maps.Keys(s.Properties)) {
+		switch value := s.Properties[name]; name {
 		case "bootstrap.servers":
 			if !bootstrapGiven {
-				bootstrap = strings.Split(value, ",")
+				s.bootstrap, bootstrapSource = config.SplitList(value), source+": "+name
 			}
 		case "client.id":
-			clientID = value
+			s.id = value
+		case "client.rack":
+			s.rack = value
 		case "request.timeout.ms", "default.api.timeout.ms":
 			ms, err := strconv.Atoi(value)
 			if err != nil || ms <= 0 {
-				return nil, nil, usagef("--command-config %s: %s=%s: expected a positive number of milliseconds",
-					e.commandConfig, name, value)
+				return nil, usagef("%s: %s=%s: expected a positive number of milliseconds", source, name, value)
 			}
-			options = append(options, kgo.RequestTimeoutOverhead(saturate.Millis(int64(ms))))
-		case "client.rack":
-			options = append(options, kgo.Rack(value))
-		case "security.protocol":
-			if value != "PLAINTEXT" {
-				return nil, nil,
-					usagef("--command-config %s: security.protocol=%s: only PLAINTEXT works in this version",
-						e.commandConfig, value)
-			}
+			s.timeout = min(max(saturate.Millis(int64(ms)), minRequestTimeout), maxRequestTimeout)
 		default:
-			return nil, nil, usagef("--command-config %s: %s is not a setting that this version uses", e.commandConfig,
-				name)
+			unused = append(unused, name)
 		}
 	}
-	return bootstrap, append(options, kgo.ClientID(clientID)), nil
+	if len(s.bootstrap) == 0 {
+		return nil, usagef("%s is empty: write host:port, such as 127.0.0.1:9092", bootstrapSource)
+	}
+	for i, addr := range s.bootstrap {
+		if _, rest, ok := strings.Cut(addr, "://"); ok && bootstrapSource != "--bootstrap-server" {
+			s.bootstrap[i] = rest // Java ignores a scheme such as SASL_SSL://
+		}
+		if host, port, err := net.SplitHostPort(s.bootstrap[i]); err != nil || host == "" || !isPort(port) {
+			return nil, usagef("%s %s: write host:port, such as 127.0.0.1:9092", bootstrapSource, addr)
+		}
+	}
+	for _, warning := range s.Warnings {
+		fmt.Fprintf(e.err, "warning: %s: %s\n", source, warning)
+	}
+	if len(unused) > 0 {
+		fmt.Fprintf(e.err, "warning: %s: not used: %s\n", source, strings.Join(unused, ", "))
+	}
+	e.client = s
+	return s, nil
 }
+
+// The range of request timeouts that franz-go accepts.
+const minRequestTimeout, maxRequestTimeout = time.Second, 15 * time.Minute
 
 // withAdmin is withClient for a kadm client.
 func (e *env) withAdmin(

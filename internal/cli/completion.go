@@ -38,7 +38,8 @@ func (e *env) addCompletions(root *cobra.Command) {
 	for _, path := range []string{
 		"serve", "topic list", "topic create", "group list", "config get", "config set", "cluster describe",
 		"cluster log-dirs", "cluster unregister", "cluster voters list", "cluster voters add", "cluster voters remove",
-		"quota list", "quota set",
+		"quota list", "quota set", "user list", "user create", "user set-password", "user delete", "token create",
+		"token list", "token renew", "token expire", "profile create", "profile list",
 	} {
 		if cmd, _, err := root.Find(strings.Fields(path)); err == nil {
 			cmd.ValidArgsFunction = none

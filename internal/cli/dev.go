@@ -25,6 +25,7 @@ type devOptions struct {
 	dataDir string
 	port    int
 	set     []string
+	secure  bool
 }
 
 // devStep is the port distance between nodes. devMetrics is the distance from a node's client port to its metrics port.
@@ -53,10 +54,14 @@ min.insync.replicas=2. --data-dir holds the data, the logs and each node's edita
 settings, node-N.properties.
 
 The client ports are 9092, 9102 and 9112; the metrics ports are 9644, 9654 and 9664.
+With --secure, every Kafka listener uses TLS, SCRAM and ACLs, and --data-dir also holds
+a generated CA and client files for Stele, Java and kcat.
+
 These commands are read from standard input:
 
 ` + devHelp,
 		Example: `  stele dev
+  stele dev --secure
   stele dev --nodes 5 --port 19092
   (sleep 5; echo kill 2; sleep 5; echo start 2; sleep 5; echo quit) | stele dev`,
 		Args: cobra.NoArgs,
@@ -67,6 +72,7 @@ These commands are read from standard input:
 	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-dev", "directory for data, settings and logs")
 	flags.IntVarP(&o.port, "port", "p", 9092, "client port of the first node; each further node adds 10")
 	flags.StringArrayVarP(&o.set, "set", "s", nil, "setting name=value of every node; may be repeated")
+	flags.BoolVar(&o.secure, "secure", false, "use TLS, SCRAM and ACLs, and write client files")
 	return cmd
 }
 
@@ -75,6 +81,7 @@ type devCluster struct {
 	e        *env
 	o        devOptions
 	nodes    []*devNode
+	secrets  devSecrets // with --secure
 	outputMu sync.Mutex // serializes output
 }
 
@@ -111,7 +118,7 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 	if first := c.nodes[0].addr(); accepts(first) {
 		return fmt.Errorf("%s is in use: stop the other process, or choose other ports with --port", first)
 	}
-	if err := c.prepare(); err != nil {
+	if err := c.prepare(ctx); err != nil {
 		return err
 	}
 	defer c.stopAll()
@@ -124,8 +131,16 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 	if err := c.waitReady(ctx); err != nil {
 		return err
 	}
+	if o.secure && ctx.Err() == nil {
+		if err := c.grantApp(ctx); err != nil {
+			return err
+		}
+	}
 	c.printf("%d nodes are ready after %s; clients: --bootstrap-server %s\n", o.nodes,
 		time.Since(began).Round(time.Millisecond), c.bootstrap())
+	if o.secure {
+		c.printSecureHelp()
+	}
 	return c.prompt(ctx)
 }
 
@@ -150,9 +165,21 @@ func (n *devNode) path(suffix string) string {
 }
 
 // prepare writes the settings of nodes that have none yet.
-func (c *devCluster) prepare() error {
+func (c *devCluster) prepare(ctx context.Context) error {
 	if err := os.MkdirAll(c.o.dataDir, 0o755); err != nil {
 		return err
+	}
+	_, settingsErr := os.Stat(c.nodes[0].settings())
+	if _, err := os.Stat(c.file("secrets.json")); settingsErr == nil && (err == nil) != c.o.secure {
+		return fmt.Errorf("%s belongs to a cluster with --secure=%t: use that, or another --data-dir", c.o.dataDir,
+			!c.o.secure)
+	}
+	listener, extra := "PLAINTEXT", ""
+	if c.o.secure {
+		if err := c.prepareSecrets(); err != nil {
+			return err
+		}
+		listener, extra = "SASL_SSL", c.secureSettings()
 	}
 	var voters []string
 	for _, n := range c.nodes {
@@ -163,7 +190,7 @@ func (c *devCluster) prepare() error {
 		text := fmt.Sprintf(`# Node %d of a cluster on one machine; kept, and read at each start.
 node.id=%d
 cluster.id=dev
-listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d
+listeners=%s://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d
 controller.quorum.voters=%s
 http.listen=127.0.0.1:%d
 log.dirs=%s
@@ -172,13 +199,13 @@ offsets.topic.replication.factor=%d
 transaction.state.log.replication.factor=%d
 transaction.state.log.min.isr=%d
 min.insync.replicas=%d
-`, n.id, n.id, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics,
+`, n.id, n.id, listener, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics,
 			filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)),
 			copies, copies, copies, max(1, copies-1), max(1, copies-1))
 		have, err := os.ReadFile(n.settings())
 		switch {
 		case errors.Is(err, os.ErrNotExist):
-			if err := os.WriteFile(n.settings(), []byte(text), 0o644); err != nil {
+			if err := os.WriteFile(n.settings(), []byte(text+extra), 0o600); err != nil {
 				return err
 			}
 		case err != nil:
@@ -186,6 +213,11 @@ min.insync.replicas=%d
 		case !strings.Contains(string(have), "controller.quorum.voters="+strings.Join(voters, ",")):
 			return fmt.Errorf("%s belongs to a cluster with other nodes or ports: use the original --nodes and --port, or another --data-dir",
 				n.settings())
+		}
+		if c.o.secure {
+			if err := n.formatSecure(ctx); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -459,8 +491,8 @@ func (c *devCluster) status(ctx context.Context) error {
 	var out strings.Builder
 	limited, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if execute(limited, []string{"cluster", "describe", "--bootstrap-server", bootstrap}, strings.NewReader(""), &out,
-		io.Discard) == exitDone {
+	args := []string{"cluster", "describe", "--bootstrap-server", bootstrap, "--command-config", c.clientFile()}
+	if execute(limited, args, strings.NewReader(""), &out, io.Discard) == exitDone {
 		c.printf("%s", out.String())
 	}
 	return nil

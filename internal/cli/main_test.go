@@ -16,9 +16,11 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/test/harness"
 )
 
 func TestMain(m *testing.M) {
+	harness.IgnoreProfiles()
 	code := m.Run()
 	stopShared()
 	if err := goleak.Find(); code == 0 && err != nil {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/diagnose"
 	"github.com/stelelog/stele/internal/inspect"
 )
 
@@ -46,7 +47,11 @@ type env struct {
 
 	bootstrap     []string
 	commandConfig string
+	profile       string
 	output        string
+
+	client *clientSettings         // nil until a command connects
+	abort  context.CancelCauseFunc // ends the command with a TLS or SASL failure
 
 	missing []string // why the result is incomplete
 }
@@ -63,13 +68,21 @@ func Execute(args []string, in io.Reader, out, errOut io.Writer) int {
 // execute runs one command line. Cancelling ctx interrupts it.
 func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
 	output := &pipeWriter{Writer: out}
-	e := &env{in: in, out: output, err: errOut}
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	e := &env{in: in, out: output, err: errOut, abort: abort}
 	root := newRoot(e)
 	root.SetArgs(args)
 	root.SetIn(in)
 	root.SetOut(output)
 	root.SetErr(errOut)
 	err := root.ExecuteContext(ctx)
+	if e.client != nil {
+		e.client.Close()
+	}
+	if rejected, ok := errors.AsType[*diagnose.Error](context.Cause(ctx)); ok {
+		err = rejected
+	}
 	if err == nil && len(e.missing) > 0 {
 		err = fmt.Errorf("the result is incomplete: %s", strings.Join(e.missing, "; "))
 	}
@@ -120,7 +133,9 @@ Start a node, then use any Kafka client, or the commands below:
 	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"},
 		"comma-separated broker addresses (host:port)")
 	flags.StringVar(&e.commandConfig, "command-config", "",
-		"properties file with client settings (bootstrap.servers, client.id, request.timeout.ms, ...)")
+		"Kafka client properties file (bootstrap.servers, security.protocol, ssl.*, sasl.*, ...)")
+	flags.StringVar(&e.profile, "profile", "", "profile with the cluster's address and credentials; see stele profile")
+	_ = root.RegisterFlagCompletionFunc("profile", completeProfiles)
 	flags.StringVarP(&e.output, "output", "o", "table", "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if e.output != "table" && e.output != "json" {
@@ -133,6 +148,7 @@ Start a node, then use any Kafka client, or the commands below:
 	root.AddCommand(
 		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e),
 		newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e),
+		newUser(e), newToken(e), newProfile(e),
 	)
 	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)

@@ -230,7 +230,8 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 		if name == "KAFKA_OPTS" {
 			b.adoptSystemProperties(value)
 		}
-		if ok && strings.HasPrefix(name, "STELE_") {
+		// The two exceptions select a profile of the command line.
+		if ok && strings.HasPrefix(name, "STELE_") && name != "STELE_PROFILE" && name != "STELE_CONFIG_DIR" {
 			b.given[envName(name)] = given{value, "environment " + name}
 		}
 	}

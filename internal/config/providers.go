@@ -55,6 +55,28 @@ func (b *Broker) expandReferences(src Sources) error {
 	return nil
 }
 
+// ExpandClient returns a client's properties with their config provider references resolved, and without the
+// properties that declare the providers. Only Env and ReadFile of src are used.
+func ExpandClient(properties map[string]string, src Sources) (map[string]string, error) {
+	b := &Broker{given: map[string]given{}}
+	for name, value := range properties {
+		b.given[name] = given{value: value}
+	}
+	// Without providers, Java leaves ${...} as it is; it can be part of a password.
+	if len(SplitList(properties["config.providers"])) > 0 {
+		if err := b.expandReferences(src); err != nil {
+			return nil, errors.Unwrap(err)
+		}
+	}
+	expanded := map[string]string{}
+	for name, g := range b.given {
+		if name != "config.providers" && !strings.HasPrefix(name, providerPrefix) {
+			expanded[name] = g.value
+		}
+	}
+	return expanded, nil
+}
+
 func (b *Broker) newProvider(name string, src Sources) (provider, error) {
 	option := func(suffix string) string { return strings.TrimSpace(b.given[providerPrefix+name+suffix].value) }
 	files := providerFiles{src.ReadFile, SplitList(option(".param.allowed.paths"))}

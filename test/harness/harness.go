@@ -23,6 +23,7 @@ import (
 
 // Build compiles cmd/stele to path, without cgo like a release. It does nothing if path is up to date.
 func Build(path string, tags ...string) error {
+	IgnoreProfiles()
 	cmd := exec.Command("go", "build", "-buildvcs=false", "-tags="+strings.Join(tags, ","), "-o", path,
 		"github.com/stelelog/stele/cmd/stele")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -35,6 +36,13 @@ func Build(path string, tags ...string) error {
 // Binary returns the path of an up-to-date stele binary. All test packages of a checkout share one file, which is
 // kept under GOCACHE.
 func Binary() (string, error) { return sharedBinary() }
+
+// IgnoreProfiles keeps the commands that this process runs from using the developer's profile, which may name a real
+// cluster.
+func IgnoreProfiles() {
+	_ = os.Setenv("STELE_CONFIG_DIR", os.DevNull) // fails only for an invalid name
+	_ = os.Unsetenv("STELE_PROFILE")
+}
 
 var sharedBinary = sync.OnceValues(func() (string, error) {
 	env, err := exec.Command("go", "env", "GOCACHE", "GOMOD").Output()

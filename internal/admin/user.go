@@ -1,0 +1,72 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// Credentials returns the mechanisms for which a user has a SCRAM password. It is empty for an unknown user.
+func Credentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.CredInfo, error) {
+	described, err := adm.DescribeUserSCRAMs(ctx, user)
+	found := described[user]
+	if err == nil && !errors.Is(found.Err, kerr.ResourceNotFound) {
+		err = found.Err
+	}
+	if err != nil {
+		return nil, WrapError("describe user "+user, err, found.ErrMessage)
+	}
+	return found.CredInfos, nil
+}
+
+// SetPassword stores a user's password for each credential. Only salted hashes are sent (KIP-554).
+func SetPassword(ctx context.Context, adm *kadm.Client, user, password string, credentials []kadm.CredInfo) error {
+	for _, c := range credentials { // a request may name a user only once
+		altered, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{
+			User: user, Mechanism: c.Mechanism, Iterations: c.Iterations, Password: password,
+		}})
+		if err := errors.Join(err, altered[user].Err); err != nil {
+			return WrapError(fmt.Sprintf("set the %v password of %s", c.Mechanism, user), err, altered[user].ErrMessage)
+		}
+	}
+	awaitCredentials(ctx, adm, user, func(have []kadm.CredInfo) bool {
+		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return !slices.Contains(have, c) })
+	})
+	return nil
+}
+
+// DeleteCredentials removes the given SCRAM credentials of a user.
+func DeleteCredentials(ctx context.Context, adm *kadm.Client, user string, credentials []kadm.CredInfo) error {
+	for _, c := range credentials {
+		altered, err := adm.AlterUserSCRAMs(ctx, []kadm.DeleteSCRAM{{User: user, Mechanism: c.Mechanism}}, nil)
+		if err := errors.Join(err, altered[user].Err); err != nil {
+			return WrapError(fmt.Sprintf("delete the %v password of %s", c.Mechanism, user), err,
+				altered[user].ErrMessage)
+		}
+	}
+	awaitCredentials(ctx, adm, user, func(have []kadm.CredInfo) bool {
+		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return slices.Contains(have, c) })
+	})
+	return nil
+}
+
+// awaitCredentials waits up to a second until a broker reports a change, so that the next command sees it.
+func awaitCredentials(ctx context.Context, adm *kadm.Client, user string, applied func([]kadm.CredInfo) bool) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for {
+		if have, err := Credentials(ctx, adm, user); err != nil || applied(have) {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"golang.org/x/term"
+)
+
+// readPassword reads a password from the first line of file, or else of standard input. On a terminal it prompts
+// without echo, twice if confirm is set. No flag takes a password, because other users can see command lines.
+func (e *env) readPassword(ctx context.Context, user, file string, confirm bool) (string, error) {
+	in := e.in
+	if file != "" {
+		f, err := os.Open(file)
+		if err != nil {
+			return "", usagef("--password-file: %w", err)
+		}
+		defer f.Close()
+		in = f
+	}
+	var password string
+	var err error
+	if f, ok := in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		password, err = e.promptPassword(ctx, f, "Password for "+user+": ")
+		if err == nil && confirm && password != "" {
+			var again string
+			if again, err = e.promptPassword(ctx, f, "Repeat it: "); err == nil && again != password {
+				err = errors.New("the passwords differ")
+			}
+		}
+	} else {
+		lines := bufio.NewScanner(in)
+		lines.Scan()
+		password, err = lines.Text(), lines.Err()
+	}
+	if err == nil && password == "" {
+		err = usagef("the password of %s is empty: give it at the prompt, on standard input or with --password-file",
+			user)
+	}
+	return password, err
+}
+
+// promptPassword uses raw mode, in which Ctrl-C ends the input instead of leaving the terminal without echo.
+func (e *env) promptPassword(ctx context.Context, terminal *os.File, prompt string) (string, error) {
+	state, err := term.MakeRaw(int(terminal.Fd()))
+	if err != nil {
+		return "", err
+	}
+	defer term.Restore(int(terminal.Fd()), state)
+	password, err := term.NewTerminal(struct {
+		io.Reader
+		io.Writer
+	}{terminal, e.err}, "").ReadPassword(prompt)
+	if errors.Is(err, io.EOF) {
+		fmt.Fprint(e.err, "\r\n")
+		return "", errors.New("interrupted")
+	}
+	return password, errors.Join(err, ctx.Err())
+}

@@ -1,0 +1,317 @@
+package cli
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
+
+	"github.com/stelelog/stele/clientconfig"
+	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/test/harness"
+)
+
+// secured is a node with one listener for each way in which a client can be configured wrongly. On the listener OPEN,
+// every client is a super user.
+type secured struct {
+	t   *testing.T
+	n   *node.Node
+	dir string
+}
+
+const annPassword = `pa"ss\ wörd`
+
+// selfSigned writes NAME.crt, and NAME.pem with the key and the certificate, and returns the latter's path.
+func (s *secured) selfSigned(name string, ip net.IP, until time.Time) string {
+	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, IPAddresses: []net.IP{ip}, NotBefore: time.Unix(0, 0), NotAfter: until,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	keyDER, _ := x509.MarshalPKCS8PrivateKey(key)
+	certificate := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	s.write(name+".crt", certificate)
+	return s.write(name+".pem", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})), certificate)
+}
+
+func (s *secured) write(name string, lines ...string) string {
+	path := filepath.Join(s.dir, name)
+	if err := os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	return path
+}
+
+func startSecured(t *testing.T, sessionMillis int) *secured {
+	s, loopback, tomorrow := &secured{t: t, dir: t.TempDir()}, net.IPv4(127, 0, 0, 1), time.Now().AddDate(0, 0, 1)
+	s.selfSigned("client", loopback, tomorrow)
+	var listeners []string
+	const protocols = "OPEN:PLAINTEXT,CONTROLLER:PLAINTEXT,SCRAM:SASL_SSL,TLS:SSL,MUTUAL:SSL,OLD:SSL,OTHER:SSL"
+	for pair := range strings.SplitSeq(protocols, ",") {
+		name, _, _ := strings.Cut(pair, ":")
+		listeners = append(listeners, name+"://127.0.0.1:0")
+	}
+	var err error
+	s.n, err = startFor(t.Context(), t.TempDir(), "listeners="+strings.Join(listeners, ","),
+		"listener.security.protocol.map="+protocols, "inter.broker.listener.name=OPEN",
+		"ssl.keystore.type=PEM", "ssl.keystore.location="+s.selfSigned("server", loopback, tomorrow),
+		"listener.name.other.ssl.keystore.location="+s.selfSigned("other", net.IPv4(10, 1, 2, 3), tomorrow),
+		"listener.name.old.ssl.keystore.location="+s.selfSigned("old", loopback, time.Now().Add(-time.Hour)),
+		"listener.name.mutual.ssl.client.auth=required", "ssl.truststore.type=PEM",
+		"ssl.truststore.location="+filepath.Join(s.dir, "client.crt"),
+		"sasl.enabled.mechanisms=SCRAM-SHA-512", fmt.Sprint("connections.max.reauth.ms=", sessionMillis),
+		"delegation.token.secret.key=k",
+		"listener.name.scram.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;",
+		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		"super.users=User:ANONYMOUS", "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.n.Stop)
+	s.ok("", annPassword+"\n", "user", "create", "ann")
+	client, err := kgo.NewClient(kgo.SeedBrokers(s.n.Addr("OPEN").String()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if _, err := kadm.NewClient(client).CreateACLs(t.Context(), kadm.NewACLs().Topics("ann").Groups("ann").
+		ResourcePatternType(kadm.ACLPatternPrefixed).Allow("User:ann").Operations(kadm.OpAll)); err != nil {
+		t.Fatal(err)
+	}
+	s.ok("", "", "topic", "create", "ann", "secret") // returns when the broker has applied this and the ACLs
+	return s
+}
+
+// client writes a properties file for a listener. trust names a certificate; later lines override earlier ones.
+func (s *secured) client(listener, protocol, trust string, lines ...string) string {
+	return s.write(rand.Text(), append([]string{
+		"bootstrap.servers=" + s.n.Addr(listener).String(), "security.protocol=" + protocol, "ssl.truststore.type=PEM",
+		"ssl.truststore.location=" + filepath.Join(s.dir, trust+".crt"), "sasl.mechanism=SCRAM-SHA-512",
+		login("ann", annPassword),
+	}, lines...)...)
+}
+
+func login(user, password string) string {
+	return formatProperties(map[string]string{"sasl.jaas.config": jaasConfig("SCRAM", user, password)})
+}
+
+// run runs a command with a properties file, or on the listener OPEN if file is empty.
+func (s *secured) run(file, stdin string, args ...string) result {
+	if file == "" {
+		return runAt(s.n.Addr("OPEN").String(), stdin, args...)
+	}
+	return runBare(stdin, append(args, "--command-config", file)...)
+}
+
+func (s *secured) ok(file, stdin string, args ...string) string {
+	s.t.Helper()
+	r := s.run(file, stdin, args...)
+	if r.status != 0 {
+		s.t.Fatalf("%v: %+v", args, r)
+	}
+	return r.out
+}
+
+func (s *secured) consumer(file string, change func(*consumer.Options)) *consumer.Consumer {
+	config, err := clientconfig.Load(file)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(config.Close)
+	options, _, err := config.ConsumerOptions()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	options.GroupID, options.Topics, options.Logger = "ann", []string{"ann"}, slog.New(slog.DiscardHandler)
+	change(&options)
+	c, err := consumer.New(options)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { _ = c.Close(context.Background()) })
+	return c
+}
+
+// poll returns the result of one Poll, which must come before the retries of a request would end.
+func (s *secured) poll(c *consumer.Consumer) (records int, err error) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), admin.RequestTimeout)
+	defer cancel()
+	fetch, err := c.Poll(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for range fetch.Records() {
+		records++
+	}
+	return records, nil
+}
+
+func TestSecurityMistakesAreExplainedWithoutRetrying(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	keystore := func(name string) string {
+		return "ssl.keystore.type=PEM\nssl.keystore.location=" + filepath.Join(s.dir, name+".pem")
+	}
+	s.ok(s.client("MUTUAL", "SSL", "server", keystore("client")), "", "topic", "list")
+	for want, file := range map[string]string{
+		"requires TLS: set security.protocol=SSL":           s.client("TLS", "PLAINTEXT", "server"),
+		"requires TLS: set security.protocol=SASL_SSL":      s.client("SCRAM", "SASL_PLAINTEXT", "server"),
+		"requires TLS with a client certificate":            s.client("MUTUAL", "PLAINTEXT", "server"),
+		"does not use TLS: set security.protocol=PLAINTEXT": s.client("OPEN", "SSL", "server"),
+		"(enabled: SCRAM-SHA-512)":                          s.client("SCRAM", "SSL", "server"),
+		"does not use SASL: set security.protocol=SSL":      s.client("TLS", "SASL_SSL", "server"),
+		"set sasl.mechanism to one of SCRAM-SHA-512": s.client("SCRAM", "SASL_SSL", "server",
+			"sasl.mechanism=SCRAM-SHA-256"),
+		"check the user name and password": s.client("SCRAM", "SASL_SSL", "server", login("ann", "wrong")),
+		"certificate expired at":           s.client("OLD", "SSL", "old"),
+		"unknown CA (CN=server)":           s.client("TLS", "SSL", "other"),
+		"valid for [10.1.2.3], not for":    s.client("OTHER", "SSL", "other"),
+		"requires a client certificate":    s.client("MUTUAL", "SSL", "server"),
+	} {
+		for _, command := range []string{"topic list", "produce ann", "consume ann", "events", "cluster log-dirs"} {
+			began, args := time.Now(), strings.Fields(command)
+			check(t, s.run(file, "x\n", args...), 1, args, want)
+			if took := time.Since(began); took >= admin.RequestTimeout {
+				t.Errorf("%s retried for %v: %s", command, took, want)
+			}
+		}
+		c := s.consumer(file, func(*consumer.Options) {})
+		_, err := s.poll(c)
+		if rejected, ok := errors.AsType[*consumer.AuthenticationError](err); !ok ||
+			!strings.Contains(rejected.Problem, want) {
+			t.Errorf("Poll: %v; want %q", err, want)
+		}
+		_ = c.Close(t.Context())
+	}
+}
+
+func TestApplicationPropertiesFileWorksUnchanged(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	secrets := s.write("secrets", "password=ann's")
+	s.ok("", "ann's\r\n", "user", "set-password", "ann")
+	file := s.client("SCRAM", "SASL_SSL", "server", "acks=all", "key.serializer=a.B", "config.providers=file",
+		"config.providers.file.class=org.apache.kafka.common.config.provider.FileConfigProvider",
+		"bootstrap.servers=SASL_SSL://"+s.n.Addr("SCRAM").String()+", ", login("ann", "${file:"+secrets+":password}"))
+	harness.Eventually(t, 10*time.Second, 10*time.Millisecond, func() error {
+		if r := s.run(file, "hello\n", "produce", "ann"); r.status != 0 ||
+			!strings.Contains(r.err, "not used: acks, key.serializer\n") {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
+	if out := s.ok(file, "", "consume", "ann", "--group", "ann", "--stop-at-end"); out != "hello\n" {
+		t.Error(out)
+	}
+}
+
+func TestUsersAndTokens(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	ann := s.client("SCRAM", "SASL_SSL", "server")
+	check(t, s.run("", "x", "user", "create", "ann"), 1, nil, "set-password")
+	check(t, s.run("", "x", "user", "set-password", "bob"), 1, nil, "no user bob")
+	check(t, s.run(ann, "x", "user", "create", "bob"), 1, nil, "CLUSTER_AUTHORIZATION_FAILED")
+	s.ok("", "", "user", "create", "bob", "--password-file", s.write("bob", "b"), "--mechanism", "scram-sha-512")
+	s.ok(s.client("SCRAM", "SASL_SSL", "server", login("bob", "b")), "", "topic", "list")
+	s.ok("", "", "user", "delete", "bob")
+	if out := s.ok("", "", "user", "list"); strings.Count(out, "ann") != 2 || strings.Contains(out, "bob") {
+		t.Error(out)
+	}
+
+	var token tokenView
+	if err := json.Unmarshal([]byte(s.ok(ann, "", "token", "create", "-o", "json")), &token); err != nil {
+		t.Fatal(err)
+	}
+	withToken := s.client("SCRAM", "SASL_SSL", "server", "sasl.jaas.config="+token.JAASConfig)
+	exits := func(status int) {
+		t.Helper()
+		harness.Eventually(t, 10*time.Second, 10*time.Millisecond, func() error {
+			if r := s.run(withToken, "", "topic", "describe", "ann"); r.status != status {
+				return fmt.Errorf("%+v", r)
+			}
+			return nil
+		})
+	}
+	exits(0)
+	if out := s.ok(ann, "", "token", "list", "-o", "json"); !strings.Contains(out, token.ID) ||
+		strings.Contains(out, token.HMAC) {
+		t.Error(out)
+	}
+	s.ok(ann, "", "token", "renew", token.ID, "--for", "1h")
+	s.ok(ann, "", "token", "expire", token.ID)
+	exits(1)
+}
+
+// countingMechanism counts authentications.
+type countingMechanism struct {
+	sasl.Mechanism
+	count *atomic.Int32
+}
+
+func (m countingMechanism) Authenticate(ctx context.Context, addr string) (sasl.Session, []byte, error) {
+	m.count.Add(1)
+	return m.Mechanism.Authenticate(ctx, addr)
+}
+
+func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 1500)
+	file := s.client("SCRAM", "SASL_SSL", "server", "auto.offset.reset=earliest", "fetch.max.wait.ms=50",
+		"partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor")
+	var logins, dials atomic.Int32
+	c := s.consumer(file, func(o *consumer.Options) {
+		o.SASL = []sasl.Mechanism{countingMechanism{o.SASL[0], &logins}}
+		o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			dials.Add(1)
+			return (&net.Dialer{}).DialContext(ctx, network, addr)
+		}
+	})
+	for deadline := time.Now().Add(time.Minute); logins.Load() < dials.Load()+3; {
+		s.ok("", "x\n", "produce", "ann")
+		if n, err := s.poll(c); n != 1 || err != nil || time.Now().After(deadline) {
+			t.Fatalf("%d records after %d logins on %d connections: %v", n, logins.Load(), dials.Load(), err)
+		}
+	}
+
+	if _, err := s.poll(s.consumer(file, func(o *consumer.Options) {
+		o.GroupID, o.Topics = "ann2", []string{"secret"}
+	})); !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		t.Errorf("a forbidden topic: %v", err)
+	}
+	for _, protocol := range []consumer.Protocol{consumer.Classic, consumer.ConsumerProtocol} {
+		if _, err := s.poll(s.consumer(file, func(o *consumer.Options) {
+			o.GroupID, o.Protocol, o.Assignors = "secret", protocol, nil
+		})); !errors.Is(err, kerr.GroupAuthorizationFailed) {
+			t.Errorf("a forbidden %s group: %v", protocol, err)
+		}
+	}
+	s.ok("", "", "user", "delete", "ann")
+	if _, err := s.poll(c); !errors.Is(err, kerr.SaslAuthenticationFailed) {
+		t.Errorf("after the user was deleted: %v", err)
+	}
+}

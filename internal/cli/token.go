@@ -1,0 +1,195 @@
+package cli
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
+)
+
+func newToken(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "token",
+		Short: "Manage delegation tokens",
+		Long: `Manage delegation tokens (KIP-48): short-lived SCRAM credentials that act as their owner.
+Every node needs the same delegation.token.secret.key.`,
+		Example: `  stele token create --max-lifetime 12h
+  stele token list`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newTokenCreate(e), newTokenList(e), newTokenRenew(e), newTokenExpire(e))
+	return cmd
+}
+
+type tokenView struct {
+	ID          string    `json:"id"`
+	Owner       string    `json:"owner"`
+	Renewers    []string  `json:"renewers"`
+	Expires     time.Time `json:"expires"`
+	MaxLifetime time.Time `json:"renewableUntil"`
+	// The secret is shown only by token create.
+	HMAC       string `json:"hmac,omitempty"`
+	JAASConfig string `json:"saslJaasConfig,omitempty"`
+}
+
+func viewToken(t kadm.DelegationToken) tokenView {
+	view := tokenView{
+		ID: t.TokenID, Owner: t.Owner.Type + ":" + t.Owner.Name, Renewers: []string{}, Expires: t.ExpiryTimestamp,
+		MaxLifetime: t.MaxTimestamp,
+	}
+	for _, renewer := range t.Renewers {
+		view.Renewers = append(view.Renewers, renewer.Type+":"+renewer.Name)
+	}
+	return view
+}
+
+func userPrincipal(name string) kadm.Principal {
+	return kadm.Principal{Type: "User", Name: strings.TrimPrefix(name, "User:")}
+}
+
+func newTokenCreate(e *env) *cobra.Command {
+	var owner string
+	var renewers []string
+	var request kadm.CreateDelegationToken
+	cmd := &cobra.Command{
+		Use:   "create",
+		Short: "Create a token and print its secret",
+		Example: `  stele token create
+  stele token create --owner batch --renewer scheduler --max-lifetime 12h --output json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if request.MaxLifetime < 0 {
+				return usagef("--max-lifetime %v: expected a positive duration", request.MaxLifetime)
+			}
+			if owner != "" {
+				request.Owner = new(userPrincipal(owner))
+			}
+			for _, name := range renewers {
+				request.Renewers = append(request.Renewers, userPrincipal(name))
+			}
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				token, err := adm.CreateDelegationToken(ctx, request)
+				if err != nil {
+					return admin.WrapError("create a token", err)
+				}
+				view := viewToken(token)
+				view.HMAC = base64.StdEncoding.EncodeToString(token.HMAC)
+				view.JAASConfig = jaasConfig("SCRAM", view.ID, view.HMAC, `tokenauth="true"`)
+				if e.output == "json" {
+					return e.json(view)
+				}
+				e.printLine("created token %s of %s; it expires at %s. Use it with a SCRAM mechanism and:", view.ID,
+					view.Owner, display.Time(&view.Expires))
+				e.printLine("sasl.jaas.config=%s", view.JAASConfig)
+				return nil
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&owner, "owner", "", "user that the token acts as (default: you)")
+	flags.StringArrayVar(&renewers, "renewer", nil, "user that may renew the token besides its owner; may be repeated")
+	flags.DurationVar(&request.MaxLifetime, "max-lifetime", 0,
+		"time after which it cannot be renewed (default: delegation.token.max.lifetime.ms)")
+	return cmd
+}
+
+func newTokenList(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:     "list",
+		Short:   "List the tokens that you may see, without their secrets",
+		Example: "  stele token list",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				tokens, err := adm.DescribeDelegationTokens(ctx)
+				if err != nil {
+					return admin.WrapError("list tokens", err)
+				}
+				slices.SortFunc(tokens, func(a, b kadm.DelegationToken) int {
+					return a.IssueTimestamp.Compare(b.IssueTimestamp)
+				})
+				views := []tokenView{}
+				t := table{header: []string{"TOKEN", "OWNER", "RENEWERS", "EXPIRES", "RENEWABLE-UNTIL"}}
+				for _, token := range tokens {
+					view := viewToken(token)
+					views = append(views, view)
+					t.add(view.ID, view.Owner, display.Text(strings.Join(view.Renewers, ",")),
+						display.Time(&view.Expires), display.Time(&view.MaxLifetime))
+				}
+				return e.show(views, t)
+			})
+		},
+	}
+}
+
+// changeToken sets the expiry of a token with change, which is the renew or the expire request. The protocol names a
+// token by its secret, which is looked up so that it need not be on a command line.
+func (e *env) changeToken(
+	cmd *cobra.Command, id string, period time.Duration,
+	change func(*kadm.Client, context.Context, []byte, time.Duration) (time.Time, error),
+) error {
+	return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+		what := cmd.Name() + " token " + id
+		tokens, err := adm.DescribeDelegationTokens(ctx)
+		if err != nil {
+			return admin.WrapError(what, err)
+		}
+		at := slices.IndexFunc(tokens, func(t kadm.DelegationToken) bool { return t.TokenID == id })
+		if at < 0 {
+			return fmt.Errorf("%s: no such token; `stele token list` shows those that you may see", what)
+		}
+		view := viewToken(tokens[at])
+		if view.Expires, err = change(adm, ctx, tokens[at].HMAC, period); err != nil {
+			return admin.WrapError(what, err)
+		}
+		if e.output == "json" {
+			return e.json(view)
+		}
+		e.printLine("token %s is valid until %s", id, display.Time(&view.Expires))
+		return nil
+	})
+}
+
+// serverDefault is the period -1 of the token APIs: the default renewal, or immediate expiry.
+const serverDefault = -time.Millisecond
+
+func newTokenRenew(e *env) *cobra.Command {
+	var period time.Duration
+	cmd := &cobra.Command{
+		Use:     "renew TOKEN",
+		Short:   "Postpone the expiry of a token",
+		Example: "  stele token renew 4ZpVZ0nDQ1y2mXq3hPq1Aw --for 6h",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !cmd.Flags().Changed("for") {
+				period = serverDefault
+			} else if period <= 0 {
+				return usagef("--for %v: expected a positive duration", period)
+			}
+			return e.changeToken(cmd, args[0], period, (*kadm.Client).RenewDelegationToken)
+		},
+	}
+	cmd.Flags().DurationVar(&period, "for", 0, "time from now (default: delegation.token.expiry.time.ms)")
+	return cmd
+}
+
+func newTokenExpire(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:     "expire TOKEN",
+		Short:   "Revoke a token now",
+		Example: "  stele token expire 4ZpVZ0nDQ1y2mXq3hPq1Aw",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.changeToken(cmd, args[0], serverDefault, (*kadm.Client).ExpireDelegationToken)
+		},
+	}
+}

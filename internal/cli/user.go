@@ -1,0 +1,191 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/admin"
+)
+
+func newUser(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "user",
+		Short: "Manage users with SCRAM passwords",
+		Long: `Manage users with SCRAM passwords. A password is read from a prompt, from the first line
+of standard input, or from --password-file. Only a salted hash is sent to the cluster.`,
+		Example: `  stele user create ann
+  stele user list`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newUserList(e), newUserCreate(e), newUserSetPassword(e), newUserDelete(e))
+	return cmd
+}
+
+type userView struct {
+	User       string           `json:"user"`
+	Iterations map[string]int32 `json:"iterations"` // by mechanism
+}
+
+func newUserList(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:     "list",
+		Short:   "List users and their mechanisms",
+		Example: "  stele user list",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				users, err := adm.DescribeUserSCRAMs(ctx)
+				if err != nil {
+					return admin.WrapError("list users", err)
+				}
+				views, t := []userView{}, table{header: []string{"USER", "MECHANISM", "ITERATIONS"}}
+				for _, user := range users.Sorted() {
+					view := userView{user.User, map[string]int32{}}
+					for _, c := range user.CredInfos {
+						view.Iterations[c.Mechanism.String()] = c.Iterations
+						t.add(user.User, c.Mechanism, c.Iterations)
+					}
+					views = append(views, view)
+				}
+				return e.show(views, t)
+			})
+		},
+	}
+}
+
+// The range of SCRAM iterations that Kafka accepts.
+const minIterations, maxIterations = 4096, 16384
+
+func parseMechanisms(names []string) (mechanisms []kadm.ScramMechanism, err error) {
+	known := map[string]kadm.ScramMechanism{"SCRAM-SHA-256": kadm.ScramSha256, "SCRAM-SHA-512": kadm.ScramSha512}
+	for _, name := range names {
+		mechanism, ok := known[strings.ToUpper(name)]
+		if !ok {
+			return nil, usagef("--mechanism %s: use SCRAM-SHA-256 or SCRAM-SHA-512", name)
+		}
+		mechanisms = append(mechanisms, mechanism)
+	}
+	return mechanisms, nil
+}
+
+func newUserCreate(e *env) *cobra.Command {
+	var names []string
+	var file string
+	var iterations int32
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Create a user",
+		Example: `  stele user create ann
+  stele user create app --password-file /run/secrets/app --mechanism SCRAM-SHA-512`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			user := args[0]
+			mechanisms, err := parseMechanisms(names)
+			if err != nil {
+				return err
+			}
+			if iterations < minIterations || iterations > maxIterations || len(mechanisms) == 0 {
+				return usagef("user create: give a --mechanism, and --iterations from %d to %d", minIterations,
+					maxIterations)
+			}
+			password, err := e.readPassword(cmd.Context(), user, file, true)
+			if err != nil {
+				return err
+			}
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				have, err := admin.Credentials(ctx, adm, user)
+				if err != nil {
+					return err
+				}
+				for _, c := range have {
+					if slices.Contains(mechanisms, c.Mechanism) {
+						return fmt.Errorf("user %s already has a %v password: change it with `stele user set-password %s`",
+							user, c.Mechanism, user)
+					}
+				}
+				var credentials []kadm.CredInfo
+				for _, mechanism := range mechanisms {
+					credentials = append(credentials, kadm.CredInfo{Mechanism: mechanism, Iterations: iterations})
+				}
+				if err := admin.SetPassword(ctx, adm, user, password, credentials); err != nil {
+					return err
+				}
+				return e.done("created", user)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringSliceVar(&names, "mechanism", []string{"SCRAM-SHA-256", "SCRAM-SHA-512"}, "mechanisms of the password")
+	flags.StringVar(&file, "password-file", "", "file whose first line is the password")
+	flags.Int32Var(&iterations, "iterations", minIterations, "hash iterations, 4096 to 16384")
+	return cmd
+}
+
+// existingCredentials returns the credentials of a user, or an error if there are none.
+func existingCredentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.CredInfo, error) {
+	have, err := admin.Credentials(ctx, adm, user)
+	if err == nil && len(have) == 0 {
+		err = fmt.Errorf("there is no user %s; `stele user list` shows those that exist", user)
+	}
+	return have, err
+}
+
+func newUserSetPassword(e *env) *cobra.Command {
+	var file string
+	cmd := &cobra.Command{
+		Use:   "set-password NAME",
+		Short: "Change a user's password, for all of its mechanisms",
+		Long: `Change a user's password, for all of its mechanisms. Open connections stay open until they
+must authenticate again; see connections.max.reauth.ms.`,
+		Example: `  stele user set-password ann
+  stele user set-password app < new-password.txt`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			password, err := e.readPassword(cmd.Context(), args[0], file, true)
+			if err != nil {
+				return err
+			}
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				have, err := existingCredentials(ctx, adm, args[0])
+				if err != nil {
+					return err
+				}
+				if err := admin.SetPassword(ctx, adm, args[0], password, have); err != nil {
+					return err
+				}
+				return e.done("changed", args[0])
+			})
+		},
+	}
+	cmd.Flags().StringVar(&file, "password-file", "", "file whose first line is the password")
+	return cmd
+}
+
+func newUserDelete(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "delete NAME",
+		Short: "Delete a user's passwords",
+		Long: `Delete a user's passwords. Its ACLs, quotas and delegation tokens remain, and open
+connections stay open until they must authenticate again; see connections.max.reauth.ms.`,
+		Example: "  stele user delete ann",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				have, err := existingCredentials(ctx, adm, args[0])
+				if err != nil {
+					return err
+				}
+				if err := admin.DeleteCredentials(ctx, adm, args[0], have); err != nil {
+					return err
+				}
+				return e.done("deleted", args[0])
+			})
+		},
+	}
+}
