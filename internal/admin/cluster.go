@@ -71,7 +71,7 @@ type Feature struct {
 }
 
 // DescribeCluster returns an overview. It fails only if brokers cannot be listed; other failures go to Missing.
-func DescribeCluster(ctx context.Context, client *kgo.Client) (Cluster, error) {
+func DescribeCluster(ctx context.Context, client *kgo.Client, access ControllerAccess) (Cluster, error) {
 	view := Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Brokers: []Broker{}, Quorum: []QuorumMember{}}
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.IncludeFencedBrokers = true
@@ -123,7 +123,7 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
 	part(func(limited context.Context) []error {
 		err := readQuorum(limited, client, v)
 		if err != nil {
-			v.Quorum = probeControllers(ctx, client, v.ClusterID)
+			v.Quorum = probeControllers(ctx, client, access, v.ClusterID)
 		}
 		return one(err)
 	})

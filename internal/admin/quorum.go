@@ -19,7 +19,9 @@ const (
 )
 
 // probeControllers connects to each configured controller and reports which ones respond.
-func probeControllers(ctx context.Context, client *kgo.Client, clusterID string) []QuorumMember {
+func probeControllers(
+	ctx context.Context, client *kgo.Client, access ControllerAccess, clusterID string,
+) []QuorumMember {
 	members := []QuorumMember{}
 	voters := configuredVoters(ctx, client)
 	members = slices.Grow(members, len(voters))[:len(voters)]
@@ -29,10 +31,10 @@ func probeControllers(ctx context.Context, client *kgo.Client, clusterID string)
 			limited, cancel := context.WithTimeout(ctx, QueryTimeout/2)
 			defer cancel()
 			role := roleReachable
-			if who, err := identifyController(limited, v.addr, clusterID); err != nil {
-				role = roleMissing
-			} else if v.id < 0 {
+			if who, err := identifyController(limited, access, v.addr, clusterID); err == nil && v.id < 0 {
 				v.id = who.VoterID
+			} else if err != nil && !errors.Is(err, kerr.ClusterAuthorizationFailed) {
+				role = roleMissing
 			}
 			members[i] = QuorumMember{Node: v.id, Role: role, Address: v.addr, LogEndOffset: -1, Lag: -1}
 		})
@@ -87,7 +89,9 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 
 // DescribeQuorum returns a Cluster with only its quorum fields set. If no controller is active, missing reports that,
 // and the members are the result of probing each configured controller.
-func DescribeQuorum(ctx context.Context, client *kgo.Client) (view Cluster, missing, err error) {
+func DescribeQuorum(
+	ctx context.Context, client *kgo.Client, access ControllerAccess,
+) (view Cluster, missing, err error) {
 	view = Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Quorum: []QuorumMember{}}
 	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
@@ -97,7 +101,7 @@ func DescribeQuorum(ctx context.Context, client *kgo.Client) (view Cluster, miss
 		if err != nil {
 			return view, nil, WrapError("describe the cluster", err)
 		}
-		view.Quorum = probeControllers(ctx, client, cluster.(*kmsg.DescribeClusterResponse).ClusterID)
+		view.Quorum = probeControllers(ctx, client, access, cluster.(*kmsg.DescribeClusterResponse).ClusterID)
 	}
 	return view, describeTimeout(missing), nil
 }

@@ -97,17 +97,18 @@ func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, cluste
 }
 
 // identifyController returns the node ID, directory ID and endpoints of the controller at addr.
-func identifyController(ctx context.Context, addr, clusterID string) (metadata.VotersEntry, error) {
-	conn, err := wire.Dialer{}.Dial(ctx, addr, wire.DialOptions{ClientID: "stele"})
-	if err != nil {
-		return metadata.VotersEntry{}, err
-	}
-	defer conn.Close()
-	resp, err := conn.Request(ctx, &wire.QuorumPeerRequest{ClusterID: clusterID, NodeID: -1})
+func identifyController(
+	ctx context.Context, access ControllerAccess, addr, clusterID string,
+) (metadata.VotersEntry, error) {
+	resp, err := access.request(ctx, addr, &wire.QuorumPeerRequest{ClusterID: clusterID, NodeID: -1})
 	if err != nil {
 		return metadata.VotersEntry{}, err
 	}
 	response := resp.(*wire.QuorumPeerResponse)
+	if response.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
+		return metadata.VotersEntry{}, fmt.Errorf("%w: this needs CLUSTER_ACTION on the cluster",
+			errorName{kerr.ClusterAuthorizationFailed})
+	}
 	if response.ClusterID != clusterID {
 		return metadata.VotersEntry{}, fmt.Errorf("it belongs to cluster %s, expected %s", response.ClusterID,
 			clusterID)
@@ -142,14 +143,14 @@ func isUnfenced(ctx context.Context, client *kgo.Client, id int32) (bool, error)
 // AddVoter adds the running controller whose controller listener is at host and port to the quorum (KIP-853), and
 // returns its identity.
 func AddVoter(
-	ctx context.Context, client *kgo.Client, host string, port uint16,
+	ctx context.Context, client *kgo.Client, access ControllerAccess, host string, port uint16,
 ) (voter metadata.VotersEntry, err error) {
 	addr := net.JoinHostPort(host, strconv.Itoa(int(port)))
 	_, clusterID, err := ListVoters(ctx, client)
 	if err != nil {
 		return voter, err
 	}
-	voter, err = identifyController(ctx, addr, clusterID)
+	voter, err = identifyController(ctx, access, addr, clusterID)
 	if err != nil {
 		return voter, fmt.Errorf("identify the controller at %s (is that its controller listener?): %w", addr, err)
 	}

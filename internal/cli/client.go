@@ -75,6 +75,11 @@ func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consu
 	}, d, nil
 }
 
+// controllerAccess returns the credentials of the client that connect has created.
+func (e *env) controllerAccess() admin.ControllerAccess {
+	return admin.ControllerAccess{TLS: e.client.TLSHandshake, SASL: e.client.SASL}
+}
+
 func isPort(text string) bool {
 	port, err := strconv.ParseUint(text, 10, 16)
 	return err == nil && port > 0

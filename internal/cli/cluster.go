@@ -32,7 +32,7 @@ func newClusterDescribe(e *env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				view, err := admin.DescribeCluster(ctx, client)
+				view, err := admin.DescribeCluster(ctx, client, e.controllerAccess())
 				if err != nil {
 					return err
 				}

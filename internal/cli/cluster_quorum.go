@@ -19,7 +19,7 @@ each configured controller address is probed and the unreachable ones are report
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				view, missing, err := admin.DescribeQuorum(ctx, client)
+				view, missing, err := admin.DescribeQuorum(ctx, client, e.controllerAccess())
 				if err != nil {
 					return err
 				}

@@ -31,7 +31,8 @@ func TestProfilesSelectAClusterAndHideSecrets(t *testing.T) {
 	}
 	const secret, nowhere = `s3"cr\et`, "127.0.0.1:1"
 	printed := must("", "profile", "create", "local", "-b", sharedNode(t)) +
-		must(secret+"\n", "profile", "create", "far", "-b", nowhere, "--tls", "--user", "ann", "--set", "my.key=s3")
+		must(secret+"\n", "profile", "create", "far", "-b", nowhere, "--tls", "--user", "ann",
+			"--set", "ssl.key.password=s3")
 	if info, err := os.Stat(filepath.Join(dir, "profiles", "far.properties")); err != nil || info.Mode() != 0o600 {
 		t.Errorf("%v %v", info, err)
 	}

@@ -229,6 +229,26 @@ func TestApplicationPropertiesFileWorksUnchanged(t *testing.T) {
 	}
 }
 
+// The controller listener of this node is plaintext, so the command must fall back from the client's TLS and SASL.
+func TestCommandReachesALessSecuredControllerListener(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	client, err := kgo.NewClient(kgo.SeedBrokers(s.n.Addr("OPEN").String()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	config, err := clientconfig.Load(s.client("SCRAM", "SASL_SSL", "server"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	access := admin.ControllerAccess{TLS: config.TLSHandshake, SASL: config.SASL}
+	port := uint16(s.n.Addr("CONTROLLER").(*net.TCPAddr).Port)
+	if voter, err := admin.AddVoter(t.Context(), client, access, "127.0.0.1", port); voter.VoterID != 1 {
+		t.Errorf("the controller was not identified: %v", err)
+	}
+}
+
 func TestUsersAndTokens(t *testing.T) {
 	t.Parallel()
 	s := startSecured(t, 0)

@@ -65,7 +65,7 @@ from it. If the node is still a voter under an old directory ID, remove that vot
 				return usagef("cluster voters add %s: write host:port of its controller listener", args[0])
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				voter, err := admin.AddVoter(ctx, client, host, uint16(number))
+				voter, err := admin.AddVoter(ctx, client, e.controllerAccess(), host, uint16(number))
 				if err != nil {
 					return err
 				}
