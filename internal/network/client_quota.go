@@ -142,7 +142,7 @@ func (c *conn) inheritThrottle(key int16, size int) error {
 	if err != nil {
 		return err
 	}
-	now, user := time.Now(), c.user()
+	now, user := time.Now(), c.identity.Principal.Name
 	for _, kind := range [...]quota.Kind{quota.Request, quota.Produce} {
 		if t.charged[kind] || kind == quota.Produce && key != wire.KeyProduce {
 			continue
@@ -155,9 +155,6 @@ func (c *conn) inheritThrottle(key int16, size int) error {
 	}
 	return nil
 }
-
-// user returns the name of the connection's principal.
-func (c *conn) user() string { return security.Anonymous.Name }
 
 // mayBeNode reports whether the next request may turn out to be exempt, which is known only once it is authorized.
 func (c *conn) mayBeNode(key int16) bool {
