@@ -90,13 +90,13 @@ func DescribeCluster(ctx context.Context, client *kgo.Client, access ControllerA
 		}
 		view.Brokers = append(view.Brokers, Broker{b.NodeID, b.Host, b.Port, rack, b.IsFenced})
 	}
-	view.describeParts(ctx, client)
+	view.describeParts(ctx, client, access)
 	return view, nil
 }
 
 // describeParts queries features, topics, the quorum and log directories concurrently. Each query writes its own
 // fields.
-func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
+func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client, access ControllerAccess) {
 	var parts sync.WaitGroup
 	var mu sync.Mutex
 	part := func(describe func(ctx context.Context) []error) {
