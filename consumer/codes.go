@@ -38,6 +38,10 @@ func retriable(code int16) bool {
 	return false
 }
 
+// groupDenied reports whether a request failed because FindCoordinator was denied. The client returns that like a
+// network error, which would be retried without a report.
+func groupDenied(err error) bool { return errors.Is(err, kerr.GroupAuthorizationFailed) }
+
 // codeError returns the error for a Kafka error code. It never returns nil.
 func codeError(code int16) error {
 	err := kerr.ErrorForCode(code)

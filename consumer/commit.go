@@ -484,6 +484,11 @@ func (c *Consumer) requestCommitted(
 		ids[a.p.tp] = a.q.id
 	}
 	responses, err := c.fetchCommitted(ctx, ids)
+	if groupDenied(err) {
+		c.mu.Lock()
+		c.raise(&GroupError{c.o.GroupID, "fetch offsets", err})
+		c.mu.Unlock()
+	}
 	for tp, a := range responses {
 		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch ||
 			a.code == codeFencedMemberEpoch {

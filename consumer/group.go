@@ -152,7 +152,11 @@ func (g *group) awaitTopics() bool {
 // retrying records a retriable failure of a group request, and reports it to Poll if such failures persist.
 func (g *group) retrying(cause error) {
 	g.c.log.Debug("group request failed; retrying", "group", g.c.o.GroupID, "error", cause)
-	if err := g.outage.fail(cause, time.Now(), g.c.o.RequestTimeout); err != nil {
+	err := cause
+	if !groupDenied(cause) {
+		err = g.outage.fail(cause, time.Now(), g.c.o.RequestTimeout)
+	}
+	if err != nil {
 		g.c.mu.Lock()
 		defer g.c.mu.Unlock()
 		g.c.raise(&GroupError{g.c.o.GroupID, "contact the coordinator", err})

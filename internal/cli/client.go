@@ -130,6 +130,7 @@ func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
 		case "bootstrap.servers":
 			if !bootstrapGiven {
 				s.bootstrap, bootstrapSource = config.SplitList(value), source+": "+name
+				s.bootstrap = slices.DeleteFunc(s.bootstrap, func(addr string) bool { return addr == "" })
 			}
 		case "client.id":
 			s.id = value

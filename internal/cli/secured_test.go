@@ -2,13 +2,8 @@ package cli
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -30,6 +25,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/pki"
 )
 
 // secured is a node with one listener for each way in which a client can be configured wrongly. On the listener OPEN,
@@ -43,19 +39,13 @@ type secured struct {
 const annPassword = `pa"ss\ wörd`
 
 // selfSigned writes NAME.crt, and NAME.pem with the key and the certificate, and returns the latter's path.
-func (s *secured) selfSigned(name string, ip net.IP, until time.Time) string {
-	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, IPAddresses: []net.IP{ip}, NotBefore: time.Unix(0, 0), NotAfter: until,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	keyDER, _ := x509.MarshalPKCS8PrivateKey(key)
-	certificate := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
-	s.write(name+".crt", certificate)
-	return s.write(name+".pem", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})), certificate)
+func (s *secured) selfSigned(name, host string, until time.Time) string {
+	template := pki.Template(name, host)
+	template.NotBefore, template.NotAfter = time.Unix(0, 0), until
+	id := (*pki.Identity)(nil).Sign(template)
+	s.write(name+".crt", string(id.CertificatePEM()))
+	s.write(name+".jks", string(id.JKS("storepass", "keypass")))
+	return s.write(name+".pem", string(id.PEM()))
 }
 
 func (s *secured) write(name string, lines ...string) string {
@@ -67,7 +57,7 @@ func (s *secured) write(name string, lines ...string) string {
 }
 
 func startSecured(t *testing.T, sessionMillis int) *secured {
-	s, loopback, tomorrow := &secured{t: t, dir: t.TempDir()}, net.IPv4(127, 0, 0, 1), time.Now().AddDate(0, 0, 1)
+	s, loopback, tomorrow := &secured{t: t, dir: t.TempDir()}, "127.0.0.1", time.Now().AddDate(0, 0, 1)
 	s.selfSigned("client", loopback, tomorrow)
 	var listeners []string
 	const protocols = "OPEN:PLAINTEXT,CONTROLLER:PLAINTEXT,SCRAM:SASL_SSL,TLS:SSL,MUTUAL:SSL,OLD:SSL,OTHER:SSL"
@@ -79,7 +69,7 @@ func startSecured(t *testing.T, sessionMillis int) *secured {
 	s.n, err = startFor(t.Context(), t.TempDir(), "listeners="+strings.Join(listeners, ","),
 		"listener.security.protocol.map="+protocols, "inter.broker.listener.name=OPEN",
 		"ssl.keystore.type=PEM", "ssl.keystore.location="+s.selfSigned("server", loopback, tomorrow),
-		"listener.name.other.ssl.keystore.location="+s.selfSigned("other", net.IPv4(10, 1, 2, 3), tomorrow),
+		"listener.name.other.ssl.keystore.location="+s.selfSigned("other", "10.1.2.3", tomorrow),
 		"listener.name.old.ssl.keystore.location="+s.selfSigned("old", loopback, time.Now().Add(-time.Hour)),
 		"listener.name.mutual.ssl.client.auth=required", "ssl.truststore.type=PEM",
 		"ssl.truststore.location="+filepath.Join(s.dir, "client.crt"),
@@ -173,10 +163,8 @@ func (s *secured) poll(c *consumer.Consumer) (records int, err error) {
 func TestSecurityMistakesAreExplainedWithoutRetrying(t *testing.T) {
 	t.Parallel()
 	s := startSecured(t, 0)
-	keystore := func(name string) string {
-		return "ssl.keystore.type=PEM\nssl.keystore.location=" + filepath.Join(s.dir, name+".pem")
-	}
-	s.ok(s.client("MUTUAL", "SSL", "server", keystore("client")), "", "topic", "list")
+	s.ok(s.client("MUTUAL", "SSL", "server", "ssl.keystore.location="+filepath.Join(s.dir, "client.jks"),
+		"ssl.keystore.password=storepass", "ssl.key.password=keypass"), "", "topic", "list")
 	for want, file := range map[string]string{
 		"requires TLS: set security.protocol=SSL":           s.client("TLS", "PLAINTEXT", "server"),
 		"requires TLS: set security.protocol=SASL_SSL":      s.client("SCRAM", "SASL_PLAINTEXT", "server"),
@@ -287,6 +275,42 @@ func TestUsersAndTokens(t *testing.T) {
 	exits(1)
 }
 
+func TestQuotasApplyToTheAuthenticatedUser(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	ann := s.client("SCRAM", "SASL_SSL", "server")
+	s.ok("", "", "quota", "set", "--user", "ann", "consumer_byte_rate=10000", "controller_mutation_rate=0.001")
+	records := strings.Repeat(rand.Text()+"\n", 1000)
+	for range 4 { // a little more than the burst
+		s.ok("", records, "produce", "ann", "--compression", "none")
+	}
+	s.ok("", "", "consume", "ann", "--stop-at-end")
+	if out := s.ok("", "", "events", "--kind", "throttle"); strings.Contains(out, "client throttled") {
+		t.Errorf("another user was throttled: %s", out)
+	}
+	if out := s.ok(ann, "", "consume", "ann", "--group", "ann", "--stop-at-end"); out != strings.Repeat(records, 4) {
+		t.Errorf("read %d bytes under the quota", len(out))
+	}
+	if out := s.ok("", "", "group", "explain", "ann"); !strings.Contains(out, "consumer_byte_rate=10000 of user=ann") {
+		t.Error(out)
+	}
+
+	config, err := clientconfig.Load(ann)
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, err := kgo.NewClient(kgo.SeedBrokers(config.Properties["bootstrap.servers"]), kgo.Dialer(config.Dial),
+		kgo.SASL(config.SASL...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	created, err := kadm.NewClient(client).CreateTopics(t.Context(), 1, 1, nil, "ann-1", "ann-2")
+	if err != nil || !errors.Is(created.Error(), kerr.ThrottlingQuotaExceeded) {
+		t.Errorf("the forwarded request was not charged to ann: %v %v", created, err)
+	}
+}
+
 // countingMechanism counts authentications.
 type countingMechanism struct {
 	sasl.Mechanism
@@ -329,6 +353,13 @@ func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
 		})); !errors.Is(err, kerr.GroupAuthorizationFailed) {
 			t.Errorf("a forbidden %s group: %v", protocol, err)
 		}
+	}
+	assigned := s.consumer(file, func(o *consumer.Options) { o.GroupID, o.Topics = "secret", nil })
+	if err := assigned.Assign(consumer.TopicPartition{Topic: "ann"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.poll(assigned); !errors.Is(err, kerr.GroupAuthorizationFailed) {
+		t.Errorf("the offsets of a forbidden group: %v", err)
 	}
 	s.ok("", "", "user", "delete", "ann")
 	if _, err := s.poll(c); !errors.Is(err, kerr.SaslAuthenticationFailed) {
