@@ -154,7 +154,7 @@ func (e *env) changeToken(
 		if e.output == "json" {
 			return e.json(view)
 		}
-		e.printLine("token %s is valid until %s", id, display.Time(&view.Expires))
+		e.printLine("the expiry of token %s is now %s", id, display.Time(&view.Expires))
 		return nil
 	})
 }

@@ -230,7 +230,8 @@ func explainAlert(alert string) string {
 	case alert == "certificate required":
 		return "the server requires a client certificate: " + setKeystore
 	case strings.Contains(alert, "certificate"):
-		return fmt.Sprintf("the server did not accept the client certificate (%s): %s", alert, setKeystore)
+		return fmt.Sprintf("the server requires a client certificate and got none that it accepts (%s): %s", alert,
+			setKeystore)
 	case alert == "protocol version not supported":
 		return "the server supports none of the client's TLS versions: check ssl.enabled.protocols on both sides"
 	case alert == "handshake failure":

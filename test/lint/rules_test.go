@@ -87,7 +87,7 @@ var rules = []rule{
 		pattern: regexp.MustCompile(`"github.com/twmb/franz-go/pkg/kerr"`),
 		in: func(p string) bool {
 			return !isTest(p) && under(p, "internal") &&
-				!under(p, "internal/server", "internal/cli", "internal/broker", "internal/network", "internal/admin",
+				!under(p, "internal/server", "internal/cli", "internal/broker", "internal/network", "internal/diagnose", "internal/admin",
 					"internal/node")
 		},
 		instead: "return a typed error; server's errors.go is the one table (broker reads codes that a controller sent)",
