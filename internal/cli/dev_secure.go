@@ -196,7 +196,8 @@ the topics, groups and transactional ids that start with %[2]q. Try:
   stele topic create demo --command-config app.properties
   echo hello | stele produce demo --command-config app.properties
   kcat -F app.kcat -C -t demo -e
-  kafka-console-consumer.sh --bootstrap-server %[4]s --command-config app.properties --topic demo --group demo --from-beginning
+  kafka-console-consumer.sh --bootstrap-server %[4]s --command-config app.properties \
+      --topic demo --group demo --from-beginning
   stele topic create other --command-config app.properties    # denied
   stele profile create dev --from admin.properties && stele user list --profile dev
 

@@ -75,7 +75,8 @@ func startSecured(t *testing.T, sessionMillis int) *secured {
 		"ssl.truststore.location="+filepath.Join(s.dir, "client.crt"),
 		"sasl.enabled.mechanisms=SCRAM-SHA-512", fmt.Sprint("connections.max.reauth.ms=", sessionMillis),
 		"delegation.token.secret.key=k",
-		"listener.name.scram.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;",
+		"listener.name.scram.scram-sha-512.sasl.jaas.config="+
+			"org.apache.kafka.common.security.scram.ScramLoginModule required;",
 		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"super.users=User:ANONYMOUS", "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1")
 	if err != nil {

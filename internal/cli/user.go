@@ -105,8 +105,8 @@ func newUserCreate(e *env) *cobra.Command {
 				}
 				for _, c := range have {
 					if slices.Contains(mechanisms, c.Mechanism) {
-						return fmt.Errorf("user %s already has a %v password: change it with `stele user set-password %s`",
-							user, c.Mechanism, user)
+						return fmt.Errorf("user %s already has a %v password: change it with `stele user set-password`",
+							user, c.Mechanism)
 					}
 				}
 				var credentials []kadm.CredInfo

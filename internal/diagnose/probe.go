@@ -53,14 +53,14 @@ func (c *Connector) probe(addr string) string {
 		return c.probeOtherTransport(ctx, addr)
 	}
 	enabled := strings.Join(found.mechanisms, ", ")
+	accepted := func(m sasl.Mechanism) bool { return slices.Contains(found.mechanisms, m.Name()) }
 	switch {
 	case found.mechanisms == nil && len(c.SASL) > 0:
 		return "the listener does not use SASL: set security.protocol=" + found.protocol() + ", or use another port"
 	case found.mechanisms != nil && len(c.SASL) == 0:
 		return fmt.Sprintf("the listener requires SASL authentication: set security.protocol=%s, "+
 			"sasl.mechanism (enabled: %s) and sasl.jaas.config", found.protocol(), enabled)
-	case found.mechanisms != nil &&
-		!slices.ContainsFunc(c.SASL, func(m sasl.Mechanism) bool { return slices.Contains(found.mechanisms, m.Name()) }):
+	case found.mechanisms != nil && !slices.ContainsFunc(c.SASL, accepted):
 		return fmt.Sprintf("the listener does not accept the SASL mechanism %s: set sasl.mechanism to one of %s",
 			c.mechanisms(), enabled)
 	}

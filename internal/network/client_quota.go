@@ -249,8 +249,8 @@ func (r *Request) quota(kind quota.Kind) quota.Quota {
 	return quota.ForClient(r.usage.rules, kind, r.Principal.Name, r.ClientID)
 }
 
-// AdmitFetch returns the bytes of records that consumer_byte_rate allows in the response to a Fetch. If ok is false, the
-// client is throttled and the response must be empty. The Fetch after a throttled one is always served, so that
+// AdmitFetch returns the bytes of records that consumer_byte_rate allows in the response to a Fetch. If ok is false,
+// the client is throttled and the response must be empty. The Fetch after a throttled one is always served, so that
 // consumers that share a quota take turns.
 func (r *Request) AdmitFetch() (maxBytes int32, ok bool) {
 	q := r.quota(quota.Fetch)
