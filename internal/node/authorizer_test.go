@@ -118,7 +118,8 @@ func TestEveryAPIAsksTheAuthorizer(t *testing.T) {
 	served := map[int16]bool{}
 	security := securityAuthorization()
 	for listener, cases := range map[*wire.Conn][]authorizationCase{
-		broker: append(brokerAuthorization(), security...), controller: append(controllerAuthorization(), security...),
+		broker:     slices.Concat(brokerAuthorization(), security, tierAuthorization()),
+		controller: slices.Concat(controllerAuthorization(), security, tierAuthorization()[:2]),
 	} {
 		for _, c := range cases {
 			served[c.request().Key()] = true

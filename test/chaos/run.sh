@@ -7,7 +7,7 @@
 # MINUTES=n     time budget (default 5): runs every test once, then repeats the fault loops with new seeds
 #               while time remains. Below 2 minutes, runs a subset chosen by the seed.
 # ROUNDS=n      fault rounds under the admin workload (default 30 from 10 minutes on, else 5)
-# FIRE=30m      duration of fault injection under producers and groups (default 70s)
+# FIRE=30m      duration of fault injection under producers and groups (default 70s; 30s with tiered storage)
 # CHAOS_SEED=n  first seed, to reproduce a failure
 set -euo pipefail
 
@@ -43,5 +43,5 @@ export KILLS=${KILLS:-$((minutes >= 10 ? 200 : 25))} ROUNDS=${ROUNDS:-$((minutes
 turn "$seed"
 while [ $((deadline - SECONDS)) -gt 90 ]; do
 	seed=$((seed + 1))
-	turn "$seed" -run 'TestKillLoop|TestE073|TestFullDisk|TestAdminUnderFire'
+	turn "$seed" -run 'TestKillLoop|TestE073|TestFullDisk|TestAdminUnderFire|TestTiered'
 done

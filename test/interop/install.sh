@@ -39,7 +39,7 @@ here=$(dirname "${BASH_SOURCE[0]}")
 "$here/node/resolve.sh" >/dev/null & # compiles librdkafka while the others download
 javascript=$!
 "$here/../reference/kafka.sh" classpath >/dev/null
-for pom in "$here"/apps/*/pom.xml; do
+for pom in "$here"/apps/*/pom.xml "$here/../reference/tiered/pom.xml"; do
 	STELE_REFERENCE_POM=$pom "$here/../reference/kafka.sh" classpath >/dev/null
 done
 "$here/python/venv.sh" >/dev/null

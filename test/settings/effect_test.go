@@ -30,7 +30,7 @@ type probe struct {
 
 func allProbes() []probe {
 	return slices.Concat(topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes,
-		authorizerProbes, tierProbes)
+		authorizerProbes, tierProbes, snapshotProbes)
 }
 
 // A change is one way to apply a setting. Without a kind, it is static.
@@ -137,6 +137,9 @@ func TestEveryEffectiveSettingHasAProbe(t *testing.T) {
 		for _, ch := range p.changes() {
 			probed[ch.def] = true
 		}
+	}
+	for _, p := range s3Probes {
+		probed[probe{setting: p.setting}.changes()[0].def] = true
 	}
 	for _, d := range slices.Concat(config.BrokerDefs(), config.TopicDefs(), config.GroupDefs()) {
 		if d.Support.Level == config.Effective && !probed[d] {

@@ -1,0 +1,81 @@
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+func tierStatusRequest(field string) func() kmsg.Request {
+	return func() kmsg.Request {
+		req := kmsg.NewPtrDescribeClusterRequest()
+		req.UnknownTags.Set(wire.TagTier, []byte(field))
+		return req
+	}
+}
+
+func restoreRequest(field string) func() kmsg.Request {
+	return func() kmsg.Request {
+		req := kmsg.NewPtrCreateTopicsRequest()
+		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "restored", NumPartitions: 1, ReplicationFactor: 1}}
+		req.UnknownTags.Set(wire.TagRestore, []byte(field))
+		return req
+	}
+}
+
+func restoreCode(r kmsg.Response) int16 { return r.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode }
+
+// tierAuthorization covers the tagged fields of tiered storage. A controller serves only the first two cases.
+func tierAuthorization() []authorizationCase {
+	statusCode := func(r kmsg.Response) int16 { return r.(*kmsg.DescribeClusterResponse).ErrorCode }
+	return []authorizationCase{
+		{"restore", restoreRequest("{}"), restoreCode, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
+		{"restore, topic", restoreRequest("{}"), restoreCode, []denial{
+			{security.Create, onCluster}, {security.Create, security.Resource{Type: security.Topic, Name: "restored"}},
+		}, kerr.TopicAuthorizationFailed},
+		{
+			"tier status", tierStatusRequest("[]"), statusCode, []denial{{security.Describe, onCluster}},
+			kerr.ClusterAuthorizationFailed,
+		},
+		{
+			"tier status, topic", tierStatusRequest(`["t"]`), statusCode, []denial{{security.Describe, onTopic}},
+			kerr.TopicAuthorizationFailed,
+		},
+	}
+}
+
+// A record that the controller cannot replay would stop it.
+func TestInvalidRestoreRequestsAreRejected(t *testing.T) {
+	t.Parallel()
+	broker, _ := authorizedNode(t, &denyOne{})
+	send := func(name, field string) int16 {
+		req := restoreRequest(field)().(*kmsg.CreateTopicsRequest)
+		req.Topics[0].Topic = name
+		resp, err := broker.Request(t.Context(), req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return restoreCode(resp)
+	}
+	identity := func(name string, id byte, epoch int32) string {
+		field, _ := json.Marshal(wire.Restore{Topics: map[string]wire.RestoredTopic{name: {ID: [16]byte{id}, LeaderEpoch: epoch}}})
+		return string(field)
+	}
+	if code := send("first", identity("first", 7, 1)); code != 0 {
+		t.Fatalf("a valid request: code %d", code)
+	}
+	for _, field := range []string{
+		"[", identity("t", 7, 1), identity("t", 0, 1), identity("t", 8, 0), identity("t", 8, 1<<31-1),
+		`{"credentials":[{"user":"u","mechanism":1,"iterations":4096}]}`, fmt.Sprintf("{%*s}", 2<<20, ""),
+	} {
+		if code := send("t", field); code != kerr.InvalidRequest.Code {
+			t.Errorf("%.80s: code %d", field, code)
+		}
+	}
+}
