@@ -29,6 +29,7 @@ type bench struct {
 	rounds  int
 	seconds float64 // duration of a measurement
 	bytes   int64   // byte limit of a measurement
+	replica float64 // GB in the partition of the new tiered replica
 	profile string
 	json    string
 	rows    []row
@@ -52,6 +53,7 @@ func main() {
 	flag.IntVar(&b.rounds, "rounds", 0, "rounds per row (default 3; 1 with -quick)")
 	flag.Float64Var(&b.seconds, "seconds", 0, "seconds of load in each measurement (default 2; 0.7 with -quick)")
 	flag.StringVar(&b.profile, "cpuprofile", "", "write one Stele CPU profile per row to this directory")
+	flag.Float64Var(&b.replica, "replica-gb", 10, "size of the partition that gets a new replica, tiered and not")
 	quick := flag.Bool("quick", false, "fewer rows, one round, short measurements")
 	all := flag.Bool("all", false, "run every combination of produce parameters")
 	list := flag.Bool("list", false, "list the rows and exit")

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -49,7 +50,8 @@ type server interface {
 type process struct {
 	dir         string
 	port, cport int
-	cpu         int // CPU to pin to, or -1
+	settings    []string // name=value, in addition to the defaults
+	cpu         int      // CPU to pin to, or -1
 	cmd         *exec.Cmd
 	done        chan struct{}
 }
@@ -150,9 +152,11 @@ func (s *stele) httpAddr() string {
 }
 
 func (s *stele) exec() error {
-	return s.start(exec.Command(s.b.stele, "serve", "--data-dir", filepath.Join(s.dir, "data"),
+	cmd := exec.Command(s.b.stele, "serve", "--data-dir", filepath.Join(s.dir, "data"),
 		"--set", fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", s.port, s.cport), "--set",
-		"http.listen="+s.httpAddr(), "--set", deleteSoon))
+		"http.listen="+s.httpAddr(), "--set", deleteSoon)
+	cmd.Args = append(cmd.Args, harness.SetFlags(s.settings...)...)
+	return s.start(cmd)
 }
 
 type kafka struct {
@@ -166,7 +170,8 @@ func (k *kafka) format() error {
 	if err := k.fresh(k.b); err != nil {
 		return err
 	}
-	_, err := reference.Run(k.b.ctx, "format", k.dir, strconv.Itoa(k.port), strconv.Itoa(k.cport), deleteSoon)
+	_, err := reference.Run(k.b.ctx,
+		append([]string{"format", k.dir, strconv.Itoa(k.port), strconv.Itoa(k.cport), deleteSoon}, k.settings...)...)
 	return err
 }
 

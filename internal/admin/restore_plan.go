@@ -29,6 +29,9 @@ const (
 	storeRequests = 16
 )
 
+var errNotLost = errors.New("the topics exist with their original IDs, so this cluster has not lost its metadata; " +
+	"restore into a new cluster")
+
 // RestoreOptions select what to restore from the remote tier.
 type RestoreOptions struct {
 	// Topics are restored with their committed offsets. If it is empty, the whole cluster is restored.
@@ -128,7 +131,13 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 	if err != nil {
 		return nil, WrapError("list topics", err)
 	}
-	if err := r.chooseSnapshot(ctx, existing, current); err != nil {
+	// The cluster's own tiered topics, such as those that clients created since the loss, are no candidates.
+	if definitions = slices.DeleteFunc(definitions, func(d tier.TopicDefinition) bool {
+		return !r.owner && d.Incarnation <= current && kafka.UUID(existing[d.Name].ID) == d.ID
+	}); len(definitions) == 0 {
+		return nil, errNotLost
+	}
+	if err := r.chooseSnapshot(ctx, definitions); err != nil {
 		return nil, err
 	}
 	if err := r.chooseTopics(definitions, existing); err != nil {
@@ -187,18 +196,22 @@ func (r *Restore) clusterIncarnation(ctx context.Context) (incarnation int64, er
 	return incarnation, nil
 }
 
-func (r *Restore) chooseSnapshot(ctx context.Context, existing kadm.TopicDetails, current int64) error {
+// chooseSnapshot selects the newest snapshot of a cluster that had one of the topics to restore. That excludes the
+// snapshots that this cluster has written since the loss, unless it is already restored in part.
+func (r *Restore) chooseSnapshot(ctx context.Context, definitions []tier.TopicDefinition) error {
 	all, err := r.bucket.Snapshots(ctx)
 	if err != nil {
 		return err
 	}
+	wanted := map[kafka.UUID]bool{}
+	for _, d := range definitions {
+		wanted[d.ID] = true
+	}
 	var names []string
 	for _, s := range all {
-		own := r.owner && s.Incarnation >= current
-		for name, t := range existing {
-			own = own || kafka.UUID(t.ID) == s.Origin && (name == kafka.GroupTopic || s.Incarnation == current)
-		}
-		if names = append(names, s.Name); r.snapshot == nil && (s.Name == r.o.Snapshot || r.o.Snapshot == "" && !own) {
+		suitable := s.Incarnation < r.Incarnation &&
+			slices.ContainsFunc(s.Topics, func(t tier.TopicDefinition) bool { return wanted[t.ID] })
+		if names = append(names, s.Name); r.snapshot == nil && (s.Name == r.o.Snapshot || r.o.Snapshot == "" && suitable) {
 			r.snapshot, r.Snapshot, r.SnapshotTime = s, s.Name, s.Time
 		}
 	}
@@ -207,9 +220,9 @@ func (r *Restore) chooseSnapshot(ctx context.Context, existing kadm.TopicDetails
 		return fmt.Errorf("the store has no snapshot %s; it has [%s]", r.o.Snapshot, strings.Join(names, ", "))
 	case r.snapshot == nil:
 		r.snapshot = &tier.Snapshot{}
-		r.Warnings = append(r.Warnings, "the store has no cluster snapshot, so only tiered topics are restored")
+		r.Warnings = append(r.Warnings, "no cluster snapshot has these topics, so only their records and settings are restored")
 	case len(r.o.Topics) > 0:
-		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Topics: r.snapshot.Topics}
+		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Incarnation: r.snapshot.Incarnation, Topics: r.snapshot.Topics}
 	case r.o.WithoutACLs:
 		r.snapshot.ACLs = nil
 	}
@@ -221,11 +234,17 @@ func (r *Restore) chooseSnapshot(ctx context.Context, existing kadm.TopicDetails
 }
 
 // chooseTopics merges the snapshot's topics with the tiered ones, whose definitions are more recent. Of several topics
-// with one name, the last one that was defined wins.
+// with one name, the one in the snapshot wins unless a later incarnation has replaced it.
 func (r *Restore) chooseTopics(definitions []tier.TopicDefinition, existing kadm.TopicDetails) error {
 	byName := map[string]*RestoredTopic{}
+	saved := map[kafka.UUID]bool{}
 	for i, d := range slices.Concat(r.snapshot.Topics, definitions) {
-		if old := byName[d.Name]; old != nil && old.ID == d.ID {
+		saved[d.ID] = saved[d.ID] || i < len(r.snapshot.Topics)
+		old := byName[d.Name]
+		if old != nil && old.Tiered && saved[old.ID] && d.Incarnation <= r.snapshot.Incarnation {
+			continue
+		}
+		if old != nil && old.ID == d.ID {
 			d.Partitions = max(d.Partitions, int32(len(old.Partitions)))
 			d.ReplicationFactor = old.ReplicationFactor // a definition is not updated by reassignments
 		}
@@ -252,8 +271,7 @@ func (r *Restore) chooseTopics(definitions []tier.TopicDefinition, existing kadm
 		detail, exists := existing[name]
 		switch same := kafka.UUID(detail.ID) == t.ID; {
 		case same && !r.owner:
-			return fmt.Errorf("topic %s exists with its original ID, so this cluster has not lost its metadata; restore "+
-				"into a new cluster", name)
+			return errNotLost
 		case exists && !same && t.Tiered:
 			errs = append(errs, fmt.Errorf("another topic named %s exists, perhaps created by a client; delete it first",
 				name))

@@ -220,7 +220,7 @@ func TestR21_restore_of_a_secured_cluster(t *testing.T) {
 	old.expect("topic delete orders", 0)
 	old.Stop()
 	n.await("tier verify orders --data", 0, "orders 0 0-4")
-	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "abcdfg")
+	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b c d f g")
 
 	// A repeated restore keeps newer commits, and still knows where the restored records end.
 	n.commit("behind", "orders", 6)
@@ -254,7 +254,7 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 	n.expect("tier restore missing", 1, "no tiered topic missing")
 	n.expect("tier restore orders", 0, "may lack its records from offset 2 on")
 	n.expect("topic describe other", 1)
-	if out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0); out != "c" {
+	if out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0); out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
 	}
 	n.expect("tier restore other", 0, "incarnation 1")

@@ -39,8 +39,6 @@ type Snapshot struct {
 	Time int64  `json:"-"`
 
 	Incarnation int64 `json:"incarnation"`
-	// Origin is the ID of __consumer_offsets, or of a tiered topic if the cluster has never had a group.
-	Origin kafka.UUID `json:"origin"`
 	// Topics omits the internal topics. Only the names, IDs, sizes and configs are set.
 	Topics []TopicDefinition `json:"topics"`
 	// Configs has the cluster-wide broker settings and the group settings.
@@ -151,7 +149,7 @@ func (s *snapshotter) round(ctx context.Context) error {
 			break
 		}
 		snapshot := snapshotOf(img, s.o.Credentials)
-		snapshot.Incarnation, snapshot.Origin = incarnation, origin
+		snapshot.Incarnation = incarnation
 		content, err := json.Marshal(snapshot)
 		if err == nil {
 			err = s.save(ctx, prefix+metadataName, img.Offset(), content)
@@ -161,7 +159,8 @@ func (s *snapshotter) round(ctx context.Context) error {
 	return postponed
 }
 
-// snapshotOrigin returns a topic ID that identifies the cluster's metadata log, or false if no topic is tiered.
+// snapshotOrigin returns a topic ID that identifies the cluster's metadata log, or false if no topic is tiered. It
+// is that of __consumer_offsets, which practically never changes, or else that of a tiered topic.
 func snapshotOrigin(img *metadata.Image) (kafka.UUID, bool) {
 	for name, topic := range img.Topics().All() {
 		if img.Tiered(name) {
