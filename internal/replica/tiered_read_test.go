@@ -135,7 +135,7 @@ func TestR07_retention_during_a_read(t *testing.T) {
 		defer held.Release()
 		c.setFault(func(r storeRequest, do func() error) error {
 			if r.op == "getChunk" {
-				time.Sleep(20 * time.Second)
+				<-time.After(20 * time.Second)
 			}
 			return do()
 		})
@@ -164,7 +164,7 @@ func TestR07_retention_during_a_read(t *testing.T) {
 func TestR09_slow_store(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.write(1, 200)
-		c.setFault(func(_ storeRequest, do func() error) error { time.Sleep(2 * time.Second); return do() })
+		c.setFault(func(_ storeRequest, do func() error) error { <-time.After(2 * time.Second); return do() })
 		c.resetCounts()
 		var readers sync.WaitGroup
 		for range 5 {
@@ -189,7 +189,7 @@ func TestR10_cancelled_fetch(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		c.setFault(func(r storeRequest, do func() error) error {
 			cancel()
-			time.Sleep(time.Second)
+			<-time.After(time.Second)
 			if err := r.ctx.Err(); err != nil {
 				return err
 			}
@@ -264,7 +264,7 @@ func TestR14_small_cache(t *testing.T) {
 		var readers sync.WaitGroup
 		for reader := range consumers {
 			readers.Go(func() {
-				time.Sleep(time.Duration(reader) * 30 * time.Millisecond)
+				<-time.After(time.Duration(reader) * 30 * time.Millisecond)
 				offsets, left := make([]int64, partitions+1), 3*(partitions+1)
 				for began := time.Now(); left > 0; {
 					req := consume(0, -1, -1)
