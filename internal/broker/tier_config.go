@@ -29,7 +29,8 @@ func tierConfig(values config.Values, c *log.Config) tier.TopicConfig {
 		t.LocalRetentionBytes = or("local.retention.bytes", -2, c.RetentionBytes)
 	} else {
 		c.Cleanup = log.CleanupNone
-		t.LocalRetentionMs, t.LocalRetentionBytes = or("local.retention.ms", -2, -1), or("local.retention.bytes", -2, -1)
+		t.LocalRetentionMs = or("local.retention.ms", -2, -1)
+		t.LocalRetentionBytes = or("local.retention.bytes", -2, -1)
 	}
 	t.CopyLagMs = or("remote.copy.lag.ms", -1, t.LocalRetentionMs)
 	t.CopyLagBytes = or("remote.copy.lag.bytes", -1, t.LocalRetentionBytes)

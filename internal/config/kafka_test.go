@@ -74,7 +74,8 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 		{
 			"DescribeConfigs-broker-v4.json", layers.DescribeBroker(),
 			[]string{
-				"remote.log.storage.url", "remote.log.storage.incarnation", "remote.log.manager.orphan.check.interval.ms",
+				"remote.log.storage.url", "remote.log.storage.incarnation",
+				"remote.log.manager.orphan.check.interval.ms",
 				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",

@@ -6,7 +6,6 @@ import (
 	"net/url"
 	"path"
 	"slices"
-	"strconv"
 )
 
 // RemoteStorageURL returns remote.log.storage.url. The error does not repeat the value, which may contain a secret.
@@ -70,7 +69,7 @@ func (l Layers) ValidateTiering(before, after map[string]string) error {
 			return fault(name, "must be -2 or equal retention."+unit+" while remote.log.copy.disable is true")
 		}
 		if local >= 0 && lag > local {
-			return fault("remote.copy.lag."+unit, "must not exceed the local retention ("+strconv.FormatInt(local, 10)+")")
+			return fault("remote.copy.lag."+unit, fmt.Sprintf("must not exceed the local retention (%d)", local))
 		}
 	}
 	return nil

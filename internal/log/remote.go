@@ -45,7 +45,7 @@ func (l *Log) localStart() int64 {
 	return l.logStart
 }
 
-// UsesRemote reports whether the log has relied on the remote tier since it was created, reset or DropRemote was called.
+// UsesRemote reports whether the log has relied on the remote tier since its last reset or DropRemote.
 func (v *View) UsesRemote() bool { return v.remote }
 
 // setRemote durably creates or removes remoteMarker. The caller holds mu.
@@ -234,8 +234,8 @@ func (l *Log) writeRemoteState(r Remote, producers *producer.Table) error {
 	return l.setRemote(true)
 }
 
-// Sealed is the part [Start, End) of a sealed segment, with the state that an upload needs. It keeps only that segment's
-// file open. The caller must Release it.
+// Sealed is the part [Start, End) of a sealed segment, with the state that an upload needs. It keeps only that
+// segment's file open. The caller must Release it.
 type Sealed struct {
 	Start, End int64
 	// Batches begins with the batch that contains Start.

@@ -49,7 +49,8 @@ func fourProducers(t *testing.T, disk *vfs.Mem, fsys vfs.FS) *Log {
 func describeTiered(l *Log) string {
 	v := l.View()
 	defer v.Release()
-	return fmt.Sprintf("%d %d %d %v %d", v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs, l.ProducerCount())
+	return fmt.Sprintf("%d %d %d %v %d", v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs,
+		l.ProducerCount())
 }
 
 // afterEachCrash calls check with the log that is recovered after a power loss before each file operation of change,
@@ -88,7 +89,8 @@ func TestCrashDuringOffloadKeepsTheLogStartEpochsAndProducers(t *testing.T) {
 
 func TestCrashDuringARebuildLeavesAPrefixOrTheNewState(t *testing.T) {
 	epochs, _ := epoch.New(epoch.Entry{Epoch: 1}, epoch.Entry{Epoch: 5, StartOffset: 50})
-	snapshot := producer.FormatSnapshot(&producer.Table{ByID: map[int64]*producer.State{9: {ID: 9, TxnFirstOffset: -1}}})
+	one := map[int64]*producer.State{9: {ID: 9, TxnFirstOffset: -1}}
+	snapshot := producer.FormatSnapshot(&producer.Table{ByID: one})
 	afterEachCrash(t, func(l *Log) error {
 		return l.StartAfterRemote(Remote{End: 100, Epochs: epochs}, snapshot, "test")
 	}, func(l *Log, completed bool) {

@@ -13,8 +13,8 @@ import (
 )
 
 // TruncateTo durably truncates the log to offset, rounded down to a batch boundary. Below the first segment it
-// truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset it
-// only drops epochs without records. Existing views are unaffected.
+// truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
+// it only drops epochs without records. Existing views are unaffected.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -156,7 +156,7 @@ func (n *Node) checkBrokerTakeover() error {
 
 func (t *takeover) checkNotTiered(img *metadata.Image, topic string) {
 	if img.Tiered(topic) {
-		t.problem("topic %s keeps records in remote storage (remote.storage.enable), which Stele cannot read if Kafka wrote it",
+		t.problem("topic %s keeps records in remote storage (remote.storage.enable), in a format of Kafka's plug-in",
 			topic)
 	}
 }

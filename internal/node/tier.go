@@ -75,10 +75,12 @@ func (n *Node) Tier() *tier.Manager { return n.tier }
 var (
 	metricTierRequests = nodeMetrics.Counter("stele_tier_requests_total",
 		"Requests to the remote store, by operation. A multipart upload or a listing counts once.",
-		"kafka.server:type=BrokerTopicMetrics,name=RemoteCopyRequestsPerSec, RemoteFetchRequestsPerSec and RemoteDeleteRequestsPerSec")
+		"kafka.server:type=BrokerTopicMetrics,name=RemoteCopyRequestsPerSec, RemoteFetchRequestsPerSec "+
+			"and RemoteDeleteRequestsPerSec")
 	metricTierErrors = nodeMetrics.Counter("stele_tier_request_errors_total",
 		"Requests to the remote store that failed or timed out, by operation.",
-		"kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec, RemoteFetchErrorsPerSec and RemoteDeleteErrorsPerSec")
+		"kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec, RemoteFetchErrorsPerSec "+
+			"and RemoteDeleteErrorsPerSec")
 	metricTierBytes = nodeMetrics.Counter("stele_tier_bytes_total",
 		"Bytes sent to and received from the remote store, by direction.",
 		"kafka.server:type=BrokerTopicMetrics,name=RemoteCopyBytesPerSec and RemoteFetchBytesPerSec")

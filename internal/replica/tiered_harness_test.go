@@ -70,12 +70,12 @@ func withTiers(t *testing.T, n int32, test func(*testing.T, *tiers)) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()
 		c := &tiers{
-			t: t, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/"), ClusterID: "c"}, base: time.Now().UnixMilli(),
-			brokers: map[int32]*tierBroker{},
-			config:  TopicConfig{MinISR: 1, Log: log.DefaultConfig(), Tier: tier.TopicConfig{Enabled: true}},
+			t: t, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/"), ClusterID: "c"},
+			base: time.Now().UnixMilli(), brokers: map[int32]*tierBroker{},
+			config: TopicConfig{MinISR: 1, Log: log.DefaultConfig(), Tier: tier.TopicConfig{Enabled: true}},
 			settings: tier.Settings{
-				CopyRate: math.MaxInt64, FetchRate: math.MaxInt64, CacheBytes: 1 << 30, FetchWait: 500 * time.Millisecond,
-				LookupTimeout: 30 * time.Second,
+				CopyRate: math.MaxInt64, FetchRate: math.MaxInt64, CacheBytes: 1 << 30,
+				FetchWait: 500 * time.Millisecond, LookupTimeout: 30 * time.Second,
 			},
 		}
 		c.config.Log.Tiered, c.config.Log.SegmentBytes, c.config.Log.RetentionMs = true, 300, -1

@@ -77,8 +77,8 @@ func startAfter(l *log.Log, state *tier.State) error {
 	return l.StartAfterRemote(state.Remote, state.Producers, "the earlier records are in the remote tier")
 }
 
-// maySkipUploaded reports whether a follower should start after the uploaded records (KIP-1023). An ISR member must not,
-// because producers would wait for the store.
+// maySkipUploaded reports whether a follower should start after the uploaded records (KIP-1023). An ISR member must
+// not, because producers would wait for the store.
 func (p *Partition) maySkipUploaded() bool {
 	if p.tiered() == nil || !p.m.o.Tier.Settings().SkipUploaded {
 		return false

@@ -40,7 +40,8 @@ func TestE086_R06_follower_rebuilds_from_the_remote_tier(t *testing.T) {
 			t.Errorf("the retry returned %+v, %v", info, err)
 		}
 		c.expectNoGarbage()
-		if after := c.manifest().Entries; c.epochs(2) != "{0:10, 1:30, 3:60}" || len(after) != 5 || after[0] != before[0] {
+		after := c.manifest().Entries
+		if c.epochs(2) != "{0:10, 1:30, 3:60}" || len(after) != 5 || after[0] != before[0] {
 			t.Errorf("epochs %s, entries %+v", c.epochs(2), after)
 		}
 		c.expectRecords(2, 10, "10-29:e0 30-59:e1")
@@ -113,7 +114,8 @@ func TestE089_unknown_epoch_delays_a_rebuild(t *testing.T) {
 				c.elect(1)
 				c.broker(1).move("/other")
 				c.catchUp(2)
-				if got := c.lookUp(1, core.EarliestTimestamp); got != "0:e-1" || c.broker(1).partition("t").directory() != "/data" {
+				if got := c.lookUp(1, core.EarliestTimestamp); got != "0:e-1" ||
+					c.broker(1).partition("t").directory() != "/data" {
 					t.Errorf("the earliest offset is %s; replicas %v", got, c.broker(1).replicas())
 				}
 				c.expectLog(2, 0, 0, 0)
@@ -125,7 +127,8 @@ func TestE089_unknown_epoch_delays_a_rebuild(t *testing.T) {
 					c.expectLog(id, 0, 30, 40)
 					c.expectRecords(id, 0, "0-9:e0 10-19:e1 20-29:e2 30-39:e3")
 				}
-				if got := c.epochs(1); got != "{0:0, 1:10, 2:20, 3:30, 5:40}" || c.broker(1).partition("t").directory() != "/other" {
+				if got := c.epochs(1); got != "{0:0, 1:10, 2:20, 3:30, 5:40}" ||
+					c.broker(1).partition("t").directory() != "/other" {
 					t.Errorf("epochs %s; replicas %v", got, c.broker(1).replicas())
 				}
 			})
@@ -146,7 +149,8 @@ func TestMoveRebuildsFromTheRemoteTier(t *testing.T) {
 			settle(5 * time.Second)
 			p := c.broker(id).partition("t")
 			states, _ := p.ProducerStates()
-			if c.expectLog(id, 0, 40, 50); p.directory() != "/other" || len(states) != 1 || c.epochs(id) != "{0:0, 1:10}" {
+			c.expectLog(id, 0, 40, 50)
+			if p.directory() != "/other" || len(states) != 1 || c.epochs(id) != "{0:0, 1:10}" {
 				t.Errorf("broker %d in %s: producers %+v, epochs %s", id, p.directory(), states, c.epochs(id))
 			}
 		}

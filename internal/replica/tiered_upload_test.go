@@ -77,7 +77,7 @@ func TestR02_unreadable_manifest_changes_nothing(t *testing.T) {
 			c.elect(-1)
 			c.setFault(nil)
 		}
-		c.expectEvent(1, "are only in the remote tier, but the store has no c/")
+		c.expectEvent(1, "are only in the remote tier, but c/")
 		c.elect(1)
 		settle(time.Minute)
 		c.expectLog(1, 0, 90, 90)
@@ -213,7 +213,8 @@ func TestR13_segments_without_snapshots(t *testing.T) {
 		c.broker(2).paused.Store(false)
 		settle(5 * time.Second)
 		c.expectLog(2, 0, 40, 40)
-		if states, _ := c.broker(2).partition("t").ProducerStates(); len(states) != 4 || c.manifest().MaxProducerID != 10 {
+		states, _ := c.broker(2).partition("t").ProducerStates()
+		if len(states) != 4 || c.manifest().MaxProducerID != 10 {
 			t.Errorf("producers %+v, highest ID %d", states, c.manifest().MaxProducerID)
 		}
 	})
@@ -454,5 +455,41 @@ func TestPagedManifest(t *testing.T) {
 		c.expectLog(2, 2000, 6000, 6000)
 		_, err := c.bucket.Entries(context.Background(), tp0, c.manifest())
 		c.must(err)
+	})
+}
+
+// A round that is under way when tiering is disabled deletes no local segment, since the remote copy is about to go.
+func TestDisablingDuringARoundKeepsTheLocalLog(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.write(1, 30)
+		resume := make(chan struct{})
+		c.setFault(func(r storeRequest, do func() error) error {
+			if r.name == "manifest" {
+				<-resume
+			}
+			return do()
+		})
+		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.RetentionBytes = 2 * segmentSize })
+		settle(time.Second) // the commit of the new log start offset is in flight
+		c.configure(func(t *TopicConfig, _ *tier.Settings) {
+			t.Log.Tiered, t.Tier = false, tier.TopicConfig{DeleteOnDisable: true}
+		})
+		close(resume)
+		settle(5 * time.Second)
+		c.expectLog(1, 10, 10, 30)
+	})
+}
+
+// During an outage, replicas still free the disk space of segments that they know to be uploaded.
+func TestLocalRetentionContinuesDuringAnOutage(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(4)
+		c.write(1, 50)
+		c.storeDown()
+		c.write(1, 60)
+		c.write(1, 100)
+		c.expectLog(1, 0, 40, 100)
+		c.expectLog(2, 0, 40, 100)
 	})
 }

@@ -128,7 +128,9 @@ func (c *chunkCache) get(p *Partition, e Entry, chunk Chunk, ahead bool) (*openC
 	return &openChunk{it.value, file, from, it}, nil
 }
 
-func (c *chunkCache) download(ctx context.Context, fsys vfs.FS, p *Partition, e Entry, chunk Chunk) (*chunkFile, error) {
+func (c *chunkCache) download(
+	ctx context.Context, fsys vfs.FS, p *Partition, e Entry, chunk Chunk,
+) (*chunkFile, error) {
 	c.removeOld()
 	w := &chunkWriter{chunkFile: &chunkFile{fs: fsys, path: filepath.Join(c.dir, randomName())}}
 	if w.err = fsys.MkdirAll(c.dir, 0o755); w.err == nil {

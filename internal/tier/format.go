@@ -29,7 +29,8 @@ func Encode(v any) []byte {
 	if err != nil {
 		panic(err)
 	}
-	return fmt.Appendf(nil, `{"version":%d,"crc32c":%d,"body":%s}`, formatVersion, crc32.Checksum(body, castagnoli), body)
+	sum := crc32.Checksum(body, castagnoli)
+	return fmt.Appendf(nil, `{"version":%d,"crc32c":%d,"body":%s}`, formatVersion, sum, body)
 }
 
 // Decode parses a document written by Encode into v. A damaged document yields ErrCorrupt.

@@ -55,7 +55,7 @@ func (w *worker) acquire() (*Manifest, error) {
 		return nil, err
 	}
 	if m.Owner.Compare(w.owner()) > 0 {
-		return nil, fmt.Errorf("%w: leader epoch %d of incarnation %d; this replica leads in epoch %d of incarnation %d",
+		return nil, fmt.Errorf("%w: leader epoch %d of incarnation %d; this leader has epoch %d of incarnation %d",
 			ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
 	}
 	m = m.next()
@@ -127,12 +127,12 @@ func (w *worker) claim() error {
 		w.record(ledger.RemoteLogTruncated, removed, "the new leader's history differs")
 	}
 	if !lost.empty() {
-		w.record(ledger.RemoteRecordsLost, lost, "this replica had deleted its copy, and the remote log no longer has them")
+		w.record(ledger.RemoteRecordsLost, lost, "the leader had deleted its copy, and the remote log lacks them")
 	}
 	if next.LogStart <= v.LogStartOffset {
 		return nil
 	}
-	err = w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("the remote log has no earlier records") })
+	err = w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("no earlier remote records") })
 	if err != nil {
 		w.owned = nil
 	}
@@ -146,9 +146,9 @@ func (w *worker) create() error {
 		return err
 	}
 	if h.logStart < h.localStart {
-		return fmt.Errorf("offsets %d to %d are only in the remote tier, but the store has no %s; check "+
+		return fmt.Errorf("offsets %d to %d are only in the remote tier, but %s is missing (%w); check "+
 			"remote.log.storage.url, or give them up with DeleteRecords at offset %d",
-			h.logStart, h.localStart-1, w.m.bucket.Key(w.id, manifestName), h.localStart)
+			h.logStart, h.localStart-1, w.m.bucket.Key(w.id, manifestName), ErrNotFound, h.localStart)
 	}
 	return w.commit(&Manifest{
 		Owner: w.owner(), Sequence: 1, LogStart: h.logStart, MaxProducerID: -1, Collected: w.m.o.Now().UnixMilli(),
@@ -164,6 +164,7 @@ func (w *worker) disable() error {
 	if !w.m.o.Active() {
 		return errInactive // the setting may be out of date
 	}
+	w.forgetManifest()
 	err := w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("remote storage was disabled") })
 	if err != nil || w.role.Duty != Leading {
 		return err
@@ -353,7 +354,8 @@ func (w *worker) collectGarbage() error {
 			keys = append(keys, w.m.bucket.Key(w.id, d.Object))
 		}
 	}
-	list := len(w.owned.Pending)-len(keys) < maxPending/2 && now-w.owned.Collected >= w.m.o.OrphanInterval.Milliseconds()
+	list := len(w.owned.Pending)-len(keys) < maxPending/2 &&
+		now-w.owned.Collected >= w.m.o.OrphanInterval.Milliseconds()
 	if len(keys) == 0 && !list {
 		return nil
 	}
@@ -397,16 +399,19 @@ func (w *worker) releaseOrphans(next *Manifest, now time.Time) error {
 		known[d.Object] = true
 	}
 	next.Collected = now.UnixMilli()
-	prefix, due := w.m.bucket.Key(w.id, ""), w.deletionDue(c)
+	prefix, due, full := w.m.bucket.Key(w.id, ""), w.deletionDue(c), errors.New("too many pending deletions")
 	err = w.m.bucket.Store.List(w.ctx, prefix, func(o Object) error {
 		name := strings.TrimPrefix(o.Key, prefix)
 		if !known[name] && (strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix) ||
 			strings.HasSuffix(name, tmpSuffix)) {
 			next.release(due, Entry{Object: name})
 		}
+		if next.Collected == 0 {
+			return full // the next listing continues
+		}
 		return nil
 	})
-	if err != nil {
+	if err != nil && !errors.Is(err, full) {
 		return fmt.Errorf("list %s: %w", prefix, err)
 	}
 	return nil

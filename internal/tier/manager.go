@@ -91,7 +91,8 @@ type Manager struct {
 // New returns a Manager. It does not wait for the store. Call Apply before Add.
 func New(o Options) *Manager {
 	m := &Manager{
-		o: o, meter: &meter{store: o.Bucket.Store}, uploads: make(slots, maxUploads), requests: make(slots, maxRequests),
+		o: o, meter: &meter{store: o.Bucket.Store},
+		uploads: make(slots, maxUploads), requests: make(slots, maxRequests),
 		probed: make(chan struct{}), deleted: make(chan struct{}, 1), partitions: map[*Partition]bool{},
 		definitions: map[kafka.UUID]*storedDefinition{}, deletions: map[kafka.UUID]bool{},
 		probeErr: errors.New("the store has not responded to the probe yet"),

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// maxEntries bounds the entries in a manifest, and so a leader's memory. The oldest pageEntries then move to a page.
+	// maxEntries bounds the entries in a manifest, and so a leader's memory. Beyond it, pageEntries move to a page.
 	maxEntries  = 256
 	pageEntries = 128
 	// maxPending bounds Manifest.Pending. Further objects are found by listing.

@@ -44,8 +44,9 @@ func TestReconcileKeepsTheCommonHistory(t *testing.T) {
 		removed, lost, err := m.reconcile(c.leader, 0, nil)
 		same := func(a, b offsetRange) bool { return a == b || a.empty() && b.empty() }
 		partial := len(slices.DeleteFunc(slices.Clone(m.Entries), func(e Entry) bool { return !e.Partial }))
-		if errors.Join(err, m.check()) != nil || m.LogStart != c.start || m.End() != c.end || !same(removed, c.removed) ||
-			!same(lost, c.lost) || len(m.Pending) != c.released || partial != c.partialEntries ||
+		if errors.Join(err, m.check()) != nil || m.LogStart != c.start || m.End() != c.end ||
+			!same(removed, c.removed) || !same(lost, c.lost) ||
+			len(m.Pending) != c.released || partial != c.partialEntries ||
 			!m.remote().Epochs.Equal(c.leader.epochs.Range(c.start, c.end)) {
 			t.Errorf("%s: removed %v, lost %v, %v: %+v", name, removed, lost, err, m)
 		}
@@ -91,7 +92,8 @@ func TestTransitionsMatchAList(t *testing.T) {
 				t.Fatalf("seed %d, step %d: %v\ngot  %v\nwant %v", seed, step, errors.Join(err, m.check()), got, want)
 			}
 			for _, name := range created[max(0, len(created)-40):] {
-				used := slices.ContainsFunc(slices.Concat(want, m.Pages), func(e Entry) bool { return e.Object == name })
+				live := slices.Concat(want, m.Pages)
+				used := slices.ContainsFunc(live, func(e Entry) bool { return e.Object == name })
 				if released := slices.Contains(m.Pending, Deletion{name, 0}); used && released ||
 					!used && !released && m.Collected != 0 {
 					t.Fatalf("seed %d, step %d: %s is used=%t, released=%t", seed, step, name, used, released)

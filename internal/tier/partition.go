@@ -199,9 +199,32 @@ func (w *worker) round(ctx context.Context) error {
 	case role.Duty == Elected:
 		return w.takeOver()
 	case role.Duty == Leading:
-		return w.lead()
+		return w.offloadDespite(w.lead())
 	}
-	return w.follow()
+	return w.offloadDespite(w.follow())
+}
+
+// offloadDespite applies local retention with the last known manifest if a round failed to reach the store, so that an
+// outage does not keep uploaded segments on the disk. It returns err.
+func (w *worker) offloadDespite(err error) error {
+	if errors.Is(err, ErrNotFound) || errors.Is(err, ErrCorrupt) || errors.Is(err, ErrFenced) {
+		w.forgetManifest()
+	}
+	w.mu.Lock()
+	m := w.manifest
+	w.mu.Unlock()
+	if err == nil || m == nil {
+		return err
+	}
+	_, offloadErr := w.offload(m.remote())
+	return errors.Join(err, offloadErr)
+}
+
+// forgetManifest drops a manifest that may describe deleted objects.
+func (p *Partition) forgetManifest() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.manifest = nil
 }
 
 // view returns the log, or ErrRoleChanged. The caller releases the view.
@@ -236,9 +259,9 @@ func (w *worker) follow() error {
 	if err != nil || !blocked && (epochsKnown || h.logStart == h.localStart) {
 		return err
 	}
-	// An earlier manifest will not do: its records may have been deleted while tiering was disabled.
 	m, err := w.refresh(w.ctx)
 	if errors.Is(err, ErrNotFound) {
+		w.forgetManifest()
 		return nil // the leader has not created it yet
 	} else if err != nil {
 		return err
@@ -250,6 +273,9 @@ func (w *worker) follow() error {
 // offload applies local retention to the records in r.
 func (w *worker) offload(r log.Remote) (blocked bool, err error) {
 	c := w.topicConfig()
+	if !c.Enabled {
+		return false, context.Canceled // disabled during this round
+	}
 	err = w.replica.Update(w.role, func(l *log.Log) error {
 		blocked, err = l.Offload(w.m.o.Now(), r, c.LocalRetentionMs, c.LocalRetentionBytes)
 		return err
@@ -273,7 +299,8 @@ func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.manifest == before || m.Sequence > p.manifest.Sequence { // a concurrent commit may be newer
+	// A concurrent commit may be newer.
+	if p.manifest == before || p.manifest == nil || m.Sequence > p.manifest.Sequence {
 		p.manifest = m
 	}
 	return m, nil

@@ -222,8 +222,8 @@ func (p *Partition) page(page Entry) ([]Entry, error) {
 	})
 }
 
-// loadFailed returns the error for a failed download of e. If the object is missing or corrupt, it reloads the manifest,
-// and reports an event if that still references the object.
+// loadFailed returns the error for a failed download of e. If the object is missing or corrupt, it reloads the
+// manifest, and reports an event if that still references the object.
 func (p *Partition) loadFailed(ctx context.Context, e Entry, err error) error {
 	if !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrCorrupt) {
 		return unavailable(err)

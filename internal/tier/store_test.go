@@ -110,7 +110,8 @@ func TestProbeRejectsAStoreThatIgnoresEitherCondition(t *testing.T) {
 		store := careless{tier.NewDirectory(vfs.NewMem(), "/"), func(v tier.Version) bool {
 			return (v == tier.Absent) == absent
 		}}
-		if err := (tier.Bucket{Store: store, ClusterID: "c"}).Probe(t.Context()); !errors.Is(err, tier.ErrUnconditional) {
+		err := tier.Bucket{Store: store, ClusterID: "c"}.Probe(t.Context())
+		if !errors.Is(err, tier.ErrUnconditional) {
 			t.Errorf("ignoring the condition of absence=%t: %v", absent, err)
 		}
 	}

@@ -23,8 +23,8 @@ type task struct {
 	failing bool
 }
 
-// finished records the outcome of an attempt and returns the jittered delay before a retry. subject names the partition,
-// if any. Failures are reported once per task, and at most once a second per broker.
+// finished records the outcome of an attempt and returns the jittered delay before a retry. subject names the
+// partition, if any. Failures are reported once per task, and at most once a second per broker.
 func (t *task) finished(err error, subject ledger.Entry) time.Duration {
 	m, limit := t.m, min(maxBackoff, max(t.m.o.Interval, time.Second))
 	switch {

@@ -118,7 +118,9 @@ func TestRebuildAfterTheLeaderLostItsEpochs(t *testing.T) {
 			testutil.Until(t, "node 2 has a replica", func() bool { return c.dirOf(2) > 0 })
 			c.must(os.Rename(c.store+".away", c.store))
 
-			testutil.Until(t, "both copies are complete", func() bool { return c.dirOf(1) != from && c.positions(2).End == 40 })
+			testutil.Until(t, "both copies are complete", func() bool {
+				return c.dirOf(1) != from && c.positions(2).End == 40
+			})
 			for id := 1; id <= 2; id++ {
 				data, err := os.ReadFile(c.checkpoint(id))
 				c.must(err)
@@ -144,7 +146,8 @@ func (c tiered) createTopic() {
 		topic.Configs = append(topic.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: name, Value: &value})
 	}
 	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}, TimeoutMillis: 20000}
-	if resp := testutil.Request[*kmsg.CreateTopicsResponse](c.t, c.nodes[1], "PLAINTEXT", req); resp.Topics[0].ErrorCode != 0 {
+	resp := testutil.Request[*kmsg.CreateTopicsResponse](c.t, c.nodes[1], "PLAINTEXT", req)
+	if resp.Topics[0].ErrorCode != 0 {
 		c.t.Fatalf("%+v", resp.Topics)
 	}
 }

@@ -86,7 +86,8 @@ var tierProbes = []probe{
 		advance(3)
 		c.must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
 			TimeoutMillis: 1000, Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{
-				Topic: "u", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{2, 1}}},
+				Topic:      "u",
+				Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{2, 1}}},
 			}},
 		}))
 		advance(5)

@@ -111,7 +111,8 @@ func listing(t *testing.T, store tier.Store) {
 	for _, key := range []string{"listing/1/a", "listing/1/deep/b", "listing/10/c"} {
 		must(t, store.Put(t.Context(), key, tier.BodyOf([]byte("abc"))))
 	}
-	for prefix, want := range map[string][]string{"listing/1/": {"listing/1/a", "listing/1/deep/b"}, "listing/2/": nil} {
+	lists := map[string][]string{"listing/1/": {"listing/1/a", "listing/1/deep/b"}, "listing/2/": nil}
+	for prefix, want := range lists {
 		var got []string
 		must(t, store.List(t.Context(), prefix, func(o tier.Object) error {
 			if got = append(got, o.Key); o.Size != 3 {

@@ -40,8 +40,8 @@ func TestTierSim(t *testing.T) {
 			if w.err != nil {
 				file := filepath.Join(os.TempDir(), fmt.Sprintf("tier-sim-%d.log", seed))
 				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)
-				t.Fatalf("seed %d: %v\nlog lines are in %s\nagain: SEED=%d SEEDS=1 go test ./test/sim/cluster -run TestTierSim",
-					seed, w.err, file, seed)
+				t.Fatalf("seed %d: %v\nlog lines are in %s\n"+
+					"again: SEED=%[1]d go test ./test/sim/cluster -run TestTierSim", seed, w.err, file)
 			}
 			w.remote.seen["unclean elections"] = w.decided.unclean
 			w.remote.seen["rebuilds"] = w.lines.count("the earlier records are in the remote tier")
@@ -164,7 +164,8 @@ func (r *remoteTier) electStaleReplicas() {
 		replicas, leader := w.replicasOf("events", int32(c.rng.IntN(2)))
 		stale := w.hosts[replicas[c.rng.IntN(len(replicas))]-1]
 		l := stale.now()
-		if l == nil || stale.id == int(leader) || !r.during(25*time.Second, func() { l.lagging.Store(int64(25 * time.Second)) }) {
+		if l == nil || stale.id == int(leader) ||
+			!r.during(25*time.Second, func() { l.lagging.Store(int64(25 * time.Second)) }) {
 			continue
 		}
 		// Only the brokers' log directories fail, because the controllers must stay available.
@@ -463,8 +464,8 @@ func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found [
 	err = readBatches(raw, true, func(b *readBatch) error {
 		for _, rec := range b.records {
 			if old, seen := r.w.checker.truth[recordKey{p, rec.offset, b.epoch}]; seen && old.id != rec.id {
-				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.offset, b.epoch, rec.id,
-					old.id)
+				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.offset, b.epoch,
+					rec.id, old.id)
 			}
 			if rec.offset >= from {
 				found = append(found, entry{offset: rec.offset, id: rec.id, crc: b.crc, epoch: b.epoch})
@@ -497,7 +498,9 @@ func (r *remoteTier) skips(topic kafka.UUID, partition int32, from int64) bool {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	p := r.w.partition(topic, partition)
-	return p != nil && slices.ContainsFunc(r.log(p).lost, func(e tier.Entry) bool { return e.Start <= from && from < e.End })
+	return p != nil && slices.ContainsFunc(r.log(p).lost, func(e tier.Entry) bool {
+		return e.Start <= from && from < e.End
+	})
 }
 
 // lostUpTo returns the end of a partition's last lost range, or 0. Some replicas may still have such records.
@@ -520,7 +523,8 @@ func (r *remoteTier) fetch(h *host, p *partitionState, offset int64) (found []en
 		return nil, errNoLeader
 	}
 	res := n.Replicas().Fetch(context.Background(), replica.FetchRequest{
-		ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20, MaxWait: 3 * time.Second,
+		ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
+		MaxWait: 3 * time.Second,
 		Partitions: []replica.FetchPartition{{
 			TopicID: p.topic.id, Partition: p.id, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, FetchOffset: offset,
 			MaxBytes: 1 << 20,
@@ -596,7 +600,8 @@ func (r *remoteTier) garbage() string {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	for _, o := range r.list(clusterID + "/") {
-		if p, name := r.partitionOf(o.Key), filepath.Base(o.Key); p != nil && name != "manifest" && !r.log(p).referenced[name] {
+		p, name := r.partitionOf(o.Key), filepath.Base(o.Key)
+		if p != nil && name != "manifest" && !r.log(p).referenced[name] {
 			return o.Key
 		}
 	}

@@ -597,7 +597,8 @@ func (w *world) checkFinal() {
 			for i := range p.evidence {
 				v := &p.evidence[i]
 				if e, ok := first.at(v.offset); (!ok || e.id != v.id) && v.offset >= first.start &&
-					!p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) && !w.remote.skips(t.id, p.id, v.offset) {
+					!p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) &&
+					!w.remote.skips(t.id, p.id, v.offset) {
 					w.fail(fmt.Errorf("census: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what,
 						v.low))
 				}
