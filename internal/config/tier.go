@@ -98,7 +98,7 @@ func (l Layers) ValidateTiering(before, after map[string]string) error {
 			return fault(name, "must be -2 or equal retention."+unit+" while remote.log.copy.disable is true")
 		}
 		if local >= 0 && lag > local {
-			return fault("remote.copy.lag."+unit, "must not exceed the local retention ("+strconv.FormatInt(local, 10)+")")
+			return fault("remote.copy.lag."+unit, fmt.Sprintf("must not exceed the local retention (%d)", local))
 		}
 	}
 	return nil
