@@ -12,7 +12,7 @@ const (
 	OldJWTValidatorHandler = oauthPackage + "secured.OAuthBearerValidatorCallbackHandler"
 	OldJWTLoginHandler     = oauthPackage + "secured.OAuthBearerLoginCallbackHandler"
 	FileJWTRetriever       = oauthPackage + "FileJwtRetriever"
-	ClientJWTRetriever     = oauthPackage + "ClientCredentialsJwtRetriever"
+	clientJWTRetriever     = oauthPackage + "ClientCredentialsJwtRetriever"
 	defaultJWTRetriever    = oauthPackage + "DefaultJwtRetriever"
 	plainServerHandler     = "org.apache.kafka.common.security.plain.internals.PlainServerCallbackHandler"
 	scramServerHandler     = "org.apache.kafka.common.security.scram.internals.ScramServerCallbackHandler"
@@ -112,7 +112,7 @@ var saslDefs = []Def{
 	{Name: "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Type: Long, Default: new("10000"), Check: atLeast(0), Doc: "Longest pause after a failed download of the signing keys."},
 	{Name: "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Type: Long, Default: new("100"), Check: atLeast(0), Doc: "First pause after a failed download of the signing keys; it doubles with each failure."},
 	{Name: "sasl.oauthbearer.jwks.endpoint.url", Type: String, Doc: "https, http or file URL of the keys that sign tokens (JWKS)."},
-	{Name: "sasl.oauthbearer.jwt.retriever.class", Type: Class, Default: new(defaultJWTRetriever), Check: builtIn(defaultJWTRetriever, ClientJWTRetriever, FileJWTRetriever), Support: Support{Tuning, "the scheme of sasl.oauthbearer.token.endpoint.url selects how tokens are obtained"}, Doc: "Class that obtains tokens."},
+	{Name: "sasl.oauthbearer.jwt.retriever.class", Type: Class, Default: new(defaultJWTRetriever), Check: builtIn(defaultJWTRetriever, clientJWTRetriever, FileJWTRetriever), Support: Support{Tuning, "the scheme of sasl.oauthbearer.token.endpoint.url selects how tokens are obtained"}, Doc: "Class that obtains tokens."},
 	{Name: "sasl.oauthbearer.jwt.validator.class", Type: Class, Default: new(oauthPackage + "DefaultJwtValidator"), Check: builtIn(oauthPackage+"DefaultJwtValidator", oauthPackage+"BrokerJwtValidator", oauthPackage+"ClientJwtValidator"), Support: Support{Tuning, "tokens are always verified with the keys of sasl.oauthbearer.jwks.endpoint.url"}, Doc: "Class that validates tokens."},
 	{Name: "sasl.oauthbearer.scope", Type: String, Doc: "Scope that this node requests, instead of the JAAS option scope."},
 	{Name: "sasl.oauthbearer.scope.claim.name", Type: String, Default: new("scope"), Support: unusedScopes, Doc: "Claim that holds the scopes."},

@@ -1,5 +1,5 @@
-// Package pki creates certificate authorities, certificates and key stores for tests. Its functions panic on errors,
-// which only wrong arguments can cause.
+// Package pki creates certificates, key stores, signed tokens and Kerberos tickets for tests. Its functions panic on
+// errors, which only wrong arguments can cause.
 package pki
 
 import (

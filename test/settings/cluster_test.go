@@ -27,11 +27,12 @@ import (
 // cluster runs real nodes on in-memory disks and an in-memory network. Node 1 is a broker and the only controller;
 // the others are brokers. It must be used inside a synctest bubble.
 type cluster struct {
-	t        *testing.T
-	network  *simnet.Network
-	settings []string // "name=value" for all nodes, or "ID:name=value" for one
-	nodes    map[int]*testNode
-	skew     atomic.Int64 // nanoseconds added to the nodes' wall clock
+	t         *testing.T
+	network   *simnet.Network
+	settings  []string // "name=value" for all nodes, or "ID:name=value" for one
+	nodes     map[int]*testNode
+	dialDelay map[string]time.Duration // of the nodes' connections, by address
+	skew      atomic.Int64             // nanoseconds added to the nodes' wall clock
 
 	mu sync.Mutex
 	// trace has one line per log message, file operation, socket option and request between nodes.
@@ -92,6 +93,9 @@ func (c *cluster) start(id int) error {
 	if old := c.nodes[id]; old != nil {
 		n.disk = old.disk
 	}
+	if err := installCredentials(n.disk); err != nil {
+		return err
+	}
 	n.fs = vfs.NewFault(n.disk)
 	n.fs.Watch(func(op vfs.Operation) *vfs.Failure {
 		c.record("n%d %v %s", id, op.Kind, cmp.Or(op.To, op.Name))
@@ -114,6 +118,13 @@ func (c *cluster) start(id int) error {
 		},
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			c.record("n%d dial %s", id, addr)
+			if delay := c.dialDelay[addr]; delay > 0 {
+				select {
+				case <-time.After(delay):
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+			}
 			conn, err := n.host.Dial(ctx, network, addr)
 			return tracedConn{conn, c, fmt.Sprintf("n%d>%s", id, addr)}, err
 		},

@@ -21,7 +21,7 @@ import (
 type probe struct {
 	// setting is "name=value". A topic or group setting also covers the broker settings that provide its default.
 	setting string
-	// given lists the static settings of both runs, separated by spaces.
+	// given lists the static settings of both runs, separated by spaces; see spaced.
 	given string
 	// nodes is the number of nodes to start, each with a replica of topic "t". With 0, observe starts them.
 	nodes   int
@@ -30,7 +30,7 @@ type probe struct {
 
 func allProbes() []probe {
 	return slices.Concat(topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes,
-		authorizerProbes)
+		authorizerProbes, securityProbes)
 }
 
 // A change is one way to apply a setting. Without a kind, it is static.
@@ -55,8 +55,9 @@ func brokerChanges(d *config.Def, value string) []change {
 	if d.Scope == config.ClusterWide {
 		changes = append(changes, change{d, value, kmsg.ConfigResourceTypeBroker, ""})
 	}
-	// KIP-966 forbids a per-broker minimum ISR.
-	if d.Scope != config.ReadOnly && d.Name != "min.insync.replicas" {
+	// KIP-966 forbids a per-broker minimum ISR, and TLS and SASL settings change only with a listener prefix.
+	if d.Scope != config.ReadOnly && d.Name != "min.insync.replicas" &&
+		(!d.IsListenerSecurity() || config.ListenerOf(d.Name) != "") {
 		changes = append(changes, change{d, value, kmsg.ConfigResourceTypeBroker, "1"})
 	}
 	return changes
@@ -97,10 +98,17 @@ func (c *cluster) startWithTopic(nodes int) error {
 	return c.create("t", replicas)
 }
 
+func splitGiven(given string) (settings []string) {
+	for setting := range strings.FieldsSeq(given) {
+		settings = append(settings, strings.ReplaceAll(setting, "\x00", " "))
+	}
+	return settings
+}
+
 // run makes the observation on a new cluster. A dynamic change is made while the cluster runs.
 func (p probe) run(t *testing.T, ch change) (observed bool) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, strings.Fields(p.given)...)
+		c := newCluster(t, splitGiven(p.given)...)
 		if ch.def != nil && ch.kind == 0 {
 			c.settings = append(c.settings, ch.setting())
 		}
@@ -117,7 +125,7 @@ func (p probe) run(t *testing.T, ch change) (observed bool) {
 
 func TestSettingChangesBehaviour(t *testing.T) {
 	for _, p := range allProbes() {
-		t.Run(p.setting, func(t *testing.T) {
+		t.Run(fmt.Sprintf("%.80s", p.setting), func(t *testing.T) {
 			t.Parallel()
 			if p.run(t, change{}) {
 				t.Error("the behaviour also occurs without the setting")
@@ -136,6 +144,10 @@ func TestEveryEffectiveSettingHasAProbe(t *testing.T) {
 	for _, p := range allProbes() {
 		for _, ch := range p.changes() {
 			probed[ch.def] = true
+			if base, ok := config.BrokerDef(strings.TrimPrefix(strings.TrimPrefix(ch.def.Name, secure), "plain.")); ok &&
+				base.IsListenerSecurity() {
+				probed[base] = true
+			}
 		}
 	}
 	for _, d := range slices.Concat(config.BrokerDefs(), config.TopicDefs(), config.GroupDefs()) {
@@ -151,6 +163,7 @@ func otherValue(t *testing.T, d *config.Def) string {
 	n, _ := strconv.ParseInt(standard, 10, 64)
 	for _, value := range []string{
 		fmt.Sprint(n + 1), fmt.Sprint(n - 1), "true", "false", "required", "earliest", "read_committed", "SSL",
+		config.FileJWTRetriever, "org.apache.kafka.common.security.oauthbearer.BrokerJwtValidator",
 	} {
 		if value != standard && d.Validate(value) == nil {
 			return value

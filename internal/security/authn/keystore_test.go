@@ -1,0 +1,156 @@
+package authn
+
+import (
+	"bytes"
+	"crypto/x509"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/test/pki"
+)
+
+func fixture(t testing.TB, name string) string {
+	t.Helper()
+	data, err := os.ReadFile("testdata/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(data)
+}
+
+func values(t testing.TB, settings ...string) config.Values {
+	t.Helper()
+	properties := map[string]string{}
+	for _, s := range settings {
+		name, value, _ := strings.Cut(s, "=")
+		properties[name] = value
+	}
+	v, err := config.ClientValues(properties)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return v
+}
+
+func wantError(t *testing.T, err error, part string) {
+	t.Helper()
+	if part == "" && err != nil || part != "" && (err == nil || !strings.Contains(err.Error(), part)) {
+		t.Errorf("error %v, want %q", err, part)
+	}
+	if err != nil && strings.Contains(err.Error(), "secret") {
+		t.Errorf("the error contains a secret: %v", err)
+	}
+}
+
+func TestStoresOfKeytoolAndOpenSSL(t *testing.T) {
+	const (
+		store, trust = "ssl.keystore.location=testdata/", "ssl.truststore.location=testdata/"
+		password     = "ssl.keystore.password=store-secret"
+		keyPassword  = "ssl.key.password=key-secret"
+	)
+	chain := "ssl.keystore.certificate.chain=" + fixture(t, "certificate.pem")
+	key := func(name string) string { return "ssl.keystore.key=" + fixture(t, name) }
+	for name, c := range map[string]struct {
+		settings []string
+		err      string
+	}{
+		"JKS":                        {[]string{store + "keytool.jks", password, keyPassword}, ""},
+		"PKCS12 of OpenSSL":          {[]string{store + "openssl.p12", password, "ssl.keystore.type=pkcs12"}, ""},
+		"PKCS12 declared as JKS":     {[]string{store + "keytool.p12", password}, ""},
+		"PEM":                        {[]string{key("key.pem"), chain}, ""},
+		"PEM on one line":            {[]string{strings.ReplaceAll(key("key.pem"), "\n", " "), chain}, ""},
+		"PEM with a PKCS #1 key":     {[]string{key("key-pkcs1.pem"), chain}, ""},
+		"PEM with PBES2":             {[]string{key("key-aes.pem"), chain, keyPassword}, ""},
+		"PEM with 3DES":              {[]string{key("key-3des.pem"), chain, keyPassword}, ""},
+		"JKS trust without password": {[]string{trust + "trust.jks"}, ""},
+		"PKCS12 trust":               {[]string{trust + "trust.p12", "ssl.truststore.password=store-secret"}, ""},
+		"key store as trust store":   {[]string{trust + "keytool.p12", "ssl.truststore.password=store-secret"}, ""},
+
+		"wrong JKS password":    {[]string{store + "keytool.jks", password + "!"}, "ssl.keystore.password is missing"},
+		"wrong JKS key":         {[]string{store + "keytool.jks", password}, "ssl.key.password is missing"},
+		"wrong PKCS12 password": {[]string{store + "keytool.p12", password + "!"}, "ssl.keystore.password is missing"},
+		"wrong trust password":  {[]string{trust + "trust.p12"}, "ssl.truststore.password is missing"},
+		"wrong PBES2 password":  {[]string{key("key-aes.pem"), chain, keyPassword + "!"}, "ssl.key.password"},
+		"wrong 3DES password":   {[]string{key("key-3des.pem"), chain, keyPassword + "!"}, "ssl.key.password"},
+		"legacy encryption":     {[]string{key("key-legacy.pem"), chain, keyPassword}, "openssl pkcs8"},
+		"PEM declared as JKS":   {[]string{store + "key.pem"}, "set ssl.keystore.type=PEM"},
+		"no certificate":        {[]string{store + "key.pem", "ssl.keystore.type=PEM"}, "no certificate matches"},
+		"no key":                {[]string{store + "trust.jks"}, "no private key"},
+		"half-written PEM":      {[]string{key("key.pem"), chain + "-----BEGIN CERTIFICATE-----\nMII"}, "incomplete"},
+		"missing file":          {[]string{store + "none"}, "no such file"},
+		"not a store":           {[]string{store + "make.sh"}, "not a usable JKS or PKCS12 file"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, err := newLoader(Env{}).tls(values(t, c.settings...))
+			if wantError(t, err, c.err); err != nil {
+				return
+			}
+			certificates := m.trusted
+			if len(m.pairs) > 0 {
+				certificates = chainOf(m.pairs[0])
+			}
+			// subject.txt holds the result of Java's X500Principal.getName.
+			if got, want := subjectName(certificates[0]), strings.TrimSpace(fixture(t, "subject.txt")); got != want {
+				t.Errorf("subject\n%s, want\n%s", got, want)
+			}
+		})
+	}
+}
+
+func TestChainIsOrderedFromTheKey(t *testing.T) {
+	root := pki.NewCA("root")
+	template := pki.Template("intermediate")
+	template.IsCA, template.BasicConstraintsValid = true, true
+	intermediate := root.Sign(template)
+	leaf := intermediate.Issue("leaf")
+	file := bytes.Join([][]byte{
+		root.CertificatePEM(), pki.NewCA("other").CertificatePEM(), leaf.PEM(), intermediate.CertificatePEM(),
+	}, nil)
+	m, err := newLoader(Env{}).tls(values(t, "ssl.keystore.key="+string(file)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var names []string
+	for _, c := range chainOf(m.pairs[0]) {
+		names = append(names, c.Subject.CommonName)
+	}
+	if got := strings.Join(names, " "); got != "leaf intermediate root" {
+		t.Errorf("chain %s", got)
+	}
+}
+
+func TestHostNameFallsBackToTheCommonName(t *testing.T) {
+	ca := pki.NewCA("ca")
+	for _, c := range []struct {
+		certificate *x509.Certificate
+		host        string
+		ok          bool
+	}{
+		{ca.Issue("a.example.com").Certificate, "a.example.com", true},
+		{ca.Issue("*.example.com").Certificate, "a.example.com", true},
+		{ca.Issue("a.example.com").Certificate, "b.example.com", false},
+		{ca.Issue("a.example.com", "b.example.com").Certificate, "a.example.com", false},
+		{ca.Issue("10.0.0.1").Certificate, "10.0.0.1", false},
+		{ca.Issue("a", "10.0.0.1").Certificate, "10.0.0.1", true},
+	} {
+		if err := verifyHost(c.certificate, c.host); (err == nil) != c.ok {
+			t.Errorf("%s %v for %s: %v", c.certificate.Subject, c.certificate.DNSNames, c.host, err)
+		}
+	}
+}
+
+// Key stores are replaced in place, so a reload may see any prefix of one.
+func TestTruncatedStoreIsAnError(t *testing.T) {
+	for _, name := range []string{"keytool.jks", "keytool.p12"} {
+		whole := fixture(t, name)
+		for n := 0; n < len(whole); n += 7 {
+			l := newLoader(Env{ReadFile: func(string) ([]byte, error) { return []byte(whole[:n]), nil }})
+			v := values(t, "ssl.keystore.location=x", "ssl.keystore.password=store-secret", "ssl.key.password=key-secret")
+			if _, err := l.keyPairs(v); err == nil {
+				t.Fatalf("%d bytes of %s were loaded", n, name)
+			}
+		}
+	}
+}
