@@ -71,7 +71,7 @@ type Feature struct {
 }
 
 // DescribeCluster returns an overview. It fails only if brokers cannot be listed; other failures go to Missing.
-func DescribeCluster(ctx context.Context, client *kgo.Client) (Cluster, error) {
+func DescribeCluster(ctx context.Context, client *kgo.Client, access ControllerAccess) (Cluster, error) {
 	view := Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Brokers: []Broker{}, Quorum: []QuorumMember{}}
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.IncludeFencedBrokers = true
@@ -90,13 +90,13 @@ func DescribeCluster(ctx context.Context, client *kgo.Client) (Cluster, error) {
 		}
 		view.Brokers = append(view.Brokers, Broker{b.NodeID, b.Host, b.Port, rack, b.IsFenced})
 	}
-	view.describeParts(ctx, client)
+	view.describeParts(ctx, client, access)
 	return view, nil
 }
 
 // describeParts queries features, topics, the quorum and log directories concurrently. Each query writes its own
 // fields.
-func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
+func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client, access ControllerAccess) {
 	var parts sync.WaitGroup
 	var mu sync.Mutex
 	part := func(describe func(ctx context.Context) []error) {
@@ -123,7 +123,7 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
 	part(func(limited context.Context) []error {
 		err := readQuorum(limited, client, v)
 		if err != nil {
-			v.Quorum = probeControllers(ctx, client, v.ClusterID)
+			v.Quorum = probeControllers(ctx, client, access, v.ClusterID)
 		}
 		return one(err)
 	})
