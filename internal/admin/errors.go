@@ -58,6 +58,12 @@ func WrapError(what string, err error, message ...string) error {
 // IsTopicExists reports whether err is TOPIC_ALREADY_EXISTS.
 func IsTopicExists(err error) bool { return errors.Is(err, kerr.TopicAlreadyExists) }
 
+// IsDenied reports whether err is an authorization error.
+func IsDenied(err error) bool {
+	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) ||
+		errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.TransactionalIDAuthorizationFailed)
+}
+
 // IsUnknownTopic reports whether err is UNKNOWN_TOPIC_OR_PARTITION.
 func IsUnknownTopic(err error) bool { return errors.Is(err, kerr.UnknownTopicOrPartition) }
 

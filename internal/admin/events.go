@@ -105,8 +105,7 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 
 // unavailable records that an event source failed. A broker without events and a denied request are not failures.
 func (r *EventReader) unavailable(source string, err error) {
-	denied := errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed)
-	if !denied && !errors.Is(err, errNoLedger) {
+	if !IsDenied(err) && !errors.Is(err, errNoLedger) {
 		r.Missing = errors.Join(r.Missing, fmt.Errorf("the events of %s could not be read", source))
 	}
 }

@@ -39,9 +39,9 @@ func newEvents(e *env) *cobra.Command {
 		Use:   "events",
 		Short: "Show cluster events with their cause, actor and impact",
 		Long: `Show cluster events with their cause, actor and impact: elections, ISR changes, truncation,
-retention, rebalances, out-of-range fetches, commits without an epoch, config changes and
-low disk space. Events are listed oldest first, in UTC; ! marks a warning. --output json
-prints one event per line.
+retention, rebalances, out-of-range fetches, commits without an epoch, config and ACL changes,
+denials and low disk space. Events are listed oldest first, in UTC; ! marks a warning.
+--output json prints one event per line.
 
 Events are read from the brokers' memory and from the topic ` + ledger.Topic + `, which is
 created on first use. They remain readable with a full disk and without a controller.`,
@@ -97,7 +97,7 @@ func (o eventsOptions) excludes(e *ledger.Event) bool {
 		o.node >= 0 && e.Node != o.node ||
 		o.since > 0 && time.Since(e.Time) > o.since ||
 		o.warnings && !e.Warning ||
-		o.topic == "" && !o.internal && !e.Warning && strings.HasPrefix(e.Topic, "__")
+		o.topic == "" && !o.internal && !e.Warning && e.Kind != ledger.Denied && strings.HasPrefix(e.Topic, "__")
 }
 
 func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOptions) error {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/inspect"
 )
 
@@ -69,12 +70,16 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	root.SetIn(in)
 	root.SetOut(output)
 	root.SetErr(errOut)
-	err := root.ExecuteContext(ctx)
+	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil && len(e.missing) > 0 {
 		err = fmt.Errorf("the result is incomplete: %s", strings.Join(e.missing, "; "))
 	}
 	if err == nil || output.closed {
 		return exitDone
+	}
+	if admin.IsDenied(err) && !strings.HasPrefix(cmd.CommandPath(), "stele acl") {
+		err = fmt.Errorf("%w; an administrator can see the denial with `stele events --kind denied`, and the missing "+
+			"ACL with `stele acl explain`", err)
 	}
 	fmt.Fprintf(errOut, "stele: %s\n", strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; "))
 	var usage usageError
@@ -132,7 +137,7 @@ Start a node, then use any Kafka client, or the commands below:
 		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(
 		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e),
-		newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e),
+		newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e), newACL(e),
 	)
 	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)

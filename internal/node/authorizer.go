@@ -3,7 +3,6 @@ package node
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/config"
@@ -54,13 +53,7 @@ func (n *Node) configureAuthorizer() error {
 		}
 		return nil
 	}
-	policy := acl.Policy{
-		SuperUsers: map[security.Principal]bool{}, AllowIfNoACL: c.Bool("allow.everyone.if.no.acl.found"),
-	}
-	for _, principal := range config.SplitPrincipals(c.String("super.users")) {
-		kind, name, _ := strings.Cut(principal, ":")
-		policy.SuperUsers[security.Principal{Type: kind, Name: name}] = true
-	}
+	policy := acl.NewPolicy(config.SplitPrincipals(c.String("super.users")), c.Bool("allow.everyone.if.no.acl.found"))
 	if c.HasRole("controller") && len(c.List("controller.quorum.voters")) > 1 && len(policy.SuperUsers) == 0 {
 		return errors.New("super.users is empty: add the principals of all controllers, because they must elect a " +
 			"leader before they can load any ACL")

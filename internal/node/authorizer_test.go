@@ -780,7 +780,7 @@ func controllerAuthorization() []authorizationCase {
 		{
 			"IncrementalAlterConfigs at the controller, logger",
 			incrementalRequest(kmsg.ConfigResourceTypeBrokerLogger, "1"), incrementalCode,
-			[]denial{{security.AlterConfigs, onCluster}}, kerr.ClusterAuthorizationFailed,
+			cluster, kerr.ClusterAuthorizationFailed,
 		},
 		top("Fetch of the metadata log", func() kmsg.Request {
 			req := kmsg.NewPtrFetchRequest()

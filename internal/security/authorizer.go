@@ -1,6 +1,9 @@
 package security
 
-import "net"
+import (
+	"net"
+	"strings"
+)
 
 // Operation is an ACL operation, numbered as in Kafka.
 type Operation int8
@@ -62,6 +65,18 @@ func (t ResourceType) String() string {
 	return "UNKNOWN"
 }
 
+var resourceOperations = map[ResourceType][]Operation{
+	Topic:           {Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs},
+	Group:           {Read, Delete, Describe, DescribeConfigs, AlterConfigs},
+	Cluster:         {Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite},
+	TransactionalID: {Write, Describe, TwoPhaseCommit},
+	DelegationToken: {Describe},
+	User:            {CreateTokens, DescribeTokens},
+}
+
+// Operations returns the operations that a resource type supports (KIP-430). The caller must not modify them.
+func (t ResourceType) Operations() []Operation { return resourceOperations[t] }
+
 // Resource is the target of an authorization check.
 type Resource struct {
 	Type ResourceType
@@ -103,3 +118,9 @@ func (AllowAll) AuthorizeAny(RequestContext, Operation, ResourceType) bool { ret
 
 // Ready implements Authorizer.
 func (AllowAll) Ready(Principal) bool { return true }
+
+// ParsePrincipal parses the text form of a principal in an ACL or in super.users. The name may contain colons.
+func ParsePrincipal(text string) Principal {
+	kind, name, _ := strings.Cut(text, ":")
+	return Principal{Type: kind, Name: name}
+}

@@ -1,8 +1,8 @@
 package server
 
 import (
-	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -67,9 +67,9 @@ func recordAccessChanges(r *network.Request, resp kmsg.Response) {
 		for _, entry := range req.Entries {
 			entity := quotaEntityText(entry.Entity)
 			for _, op := range entry.Ops {
-				info := ledger.AccessInfo{Entity: entity, Quota: op.Key, Value: fmt.Sprint(op.Value)}
-				if op.Remove {
-					info.Value = ""
+				info := ledger.AccessInfo{Entity: entity, Quota: op.Key}
+				if !op.Remove {
+					info.Value = strconv.FormatFloat(op.Value, 'f', -1, 64)
 				}
 				if accepted[entity] {
 					done(0, ledger.QuotaChanged, info)

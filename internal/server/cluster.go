@@ -45,7 +45,7 @@ func (a *brokerAPI) describeCluster(
 	if req.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = 0
 		if permitsCluster(r, security.Describe) {
-			resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
+			resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster)
 		}
 	}
 	var alive []int32

@@ -145,8 +145,7 @@ func (a *brokerAPI) describeConsumerGroup(
 		out.Members = append(out.Members, member)
 	}
 	if req.IncludeAuthorizedOperations {
-		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: out.Group},
-			groupOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: out.Group})
 	}
 	return nil
 }

@@ -279,7 +279,7 @@ func (a *ControllerAPI) describeCluster(r *network.Request) kmsg.Response {
 		resp.Brokers = append(resp.Brokers, b)
 	}
 	if req.IncludeClusterAuthorizedOperations {
-		resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
+		resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster)
 	}
 	return resp
 }

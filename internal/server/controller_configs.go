@@ -99,6 +99,10 @@ func authorizeAlterConfigs(r *network.Request, kind kmsg.ConfigResourceType, nam
 		if !authorizeGroup(r, security.AlterConfigs, name) {
 			response.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		}
+	case kmsg.ConfigResourceTypeBrokerLogger:
+		if !authorizeCluster(r, security.ClusterAction) { // unlike on a broker, as in Kafka
+			response.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		}
 	default:
 		if !authorizeCluster(r, security.AlterConfigs) {
 			response.ErrorCode = kerr.ClusterAuthorizationFailed.Code

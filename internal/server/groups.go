@@ -227,8 +227,7 @@ func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsR
 			out.Members = append(out.Members, member)
 		}
 		if req.Version >= 3 && req.IncludeAuthorizedOperations && out.ErrorCode == 0 {
-			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id},
-				groupOperations)
+			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id})
 		}
 		if !r.Reserve(&out) {
 			return resp

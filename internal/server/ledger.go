@@ -113,7 +113,8 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 	switch resp := resp.(type) {
 	case *kmsg.CreateTopicsResponse:
 		for _, t := range resp.Topics {
-			if !r.Msg.(*kmsg.CreateTopicsRequest).ValidateOnly {
+			routine := internalTopics[t.Topic] && permitsCluster(r, security.ClusterAction) // by a broker, on first use
+			if !r.Msg.(*kmsg.CreateTopicsRequest).ValidateOnly && !routine {
 				done(t.ErrorCode, ledger.TopicCreated, t.Topic, nil, ledger.AdminInfo{})
 			}
 		}

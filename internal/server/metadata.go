@@ -16,24 +16,10 @@ import (
 // operationsUnknown is the value of an authorized-operations field that was not requested (KIP-430).
 const operationsUnknown int32 = -2147483648
 
-var (
-	topicOperations = []security.Operation{
-		security.Read, security.Write, security.Create, security.Delete, security.Alter, security.Describe,
-		security.DescribeConfigs, security.AlterConfigs,
-	}
-	groupOperations = []security.Operation{
-		security.Read, security.Delete, security.Describe, security.DescribeConfigs, security.AlterConfigs,
-	}
-	clusterOperations = []security.Operation{
-		security.Create, security.Alter, security.Describe, security.ClusterAction, security.DescribeConfigs,
-		security.AlterConfigs, security.IdempotentWrite,
-	}
-)
-
 // authorizedOperations returns the bit field of the operations that the principal may perform on a resource.
-func authorizedOperations(r *network.Request, on security.Resource, all []security.Operation) int32 {
+func authorizedOperations(r *network.Request, on security.Resource) int32 {
 	var bits int32
-	for _, op := range all {
+	for _, op := range on.Type.Operations() {
 		if r.Permits(op, on) {
 			bits |= 1 << op
 		}
@@ -64,7 +50,7 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 	if req.Version >= 8 && req.Version <= 10 && req.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = 0
 		if permitsCluster(r, security.Describe) {
-			resp.AuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
+			resp.AuthorizedOperations = authorizedOperations(r, security.TheCluster)
 		}
 	}
 	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
@@ -150,8 +136,7 @@ func (a *brokerAPI) metadataTopic(
 		failed.ErrorCode = kerr.InvalidTopicException.Code
 	}
 	if req.Version >= 8 && req.IncludeTopicAuthorizedOperations {
-		failed.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name},
-			topicOperations)
+		failed.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name})
 	}
 	return failed
 }
@@ -205,8 +190,7 @@ func describeTopic(
 	out.Topic, out.TopicID, out.IsInternal = &topic.Name, topic.ID, internalTopics[topic.Name]
 	out.AuthorizedOperations = operationsUnknown
 	if req.Version >= 8 && req.IncludeTopicAuthorizedOperations {
-		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: topic.Name},
-			topicOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: topic.Name})
 	}
 	out.Partitions = make([]kmsg.MetadataResponseTopicPartition, 0, topic.NumPartitions())
 	for _, p := range topic.Partitions().All() {

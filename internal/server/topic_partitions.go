@@ -52,8 +52,7 @@ func (a *brokerAPI) describeTopicPartitions(
 			from = start
 		}
 		topic, next := page.add(name, from)
-		topic.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name},
-			topicOperations)
+		topic.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name})
 		resp.Topics = append(resp.Topics, topic)
 		if next >= 0 {
 			resp.NextCursor = cursorAt(name, next)

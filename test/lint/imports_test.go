@@ -65,7 +65,7 @@ var layers = []layer{
 	{"server", "*", 0},
 	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn quorum", 0},
 	{"consumer", "record", 0},
-	{"admin", "record config wire ledger metadata consumer", 0},
+	{"admin", "record config wire ledger metadata consumer security security/acl", 0},
 	{"node", "*", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},

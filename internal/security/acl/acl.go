@@ -24,6 +24,15 @@ type Policy struct {
 	AllowIfNoACL bool                        // allow.everyone.if.no.acl.found
 }
 
+// NewPolicy returns the policy for the values of the two settings.
+func NewPolicy(superUsers []string, allowIfNoACL bool) Policy {
+	p := Policy{SuperUsers: map[security.Principal]bool{}, AllowIfNoACL: allowIfNoACL}
+	for _, principal := range superUsers {
+		p.SuperUsers[security.ParsePrincipal(principal)] = true
+	}
+	return p
+}
+
 // Basis is the rule that decided a request. The values are stable and appear in JSON output.
 type Basis string
 
