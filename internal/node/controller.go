@@ -339,7 +339,12 @@ func (n *Node) followMembership(ctx context.Context) {
 		}
 		if err != nil && err.Error() != logged && ctx.Err() == nil {
 			logged = err.Error()
-			n.logger.Debug("not registered with the active controller yet", "cause", err)
+			if errors.Is(err, kerr.ClusterAuthorizationFailed) {
+				n.logger.Error("the active controller denied this controller's request", "cause",
+					"add the principals of all controllers to super.users on all controllers")
+			} else {
+				n.logger.Debug("not registered with the active controller yet", "cause", err)
+			}
 		}
 		select {
 		case <-ctx.Done():

@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/quorum"
 )
 
-// failedResponse builds the response to a controller request that failed as a whole. It sets the top-level error if the
-// response has one, and otherwise the error of every item.
+// failedResponse builds the response to a controller request that failed as a whole. As in Kafka, it sets the
+// top-level error, the error of every item, or both.
 func failedResponse(req kmsg.Request, err error) kmsg.Response {
 	code, message := errorCode(err), (*string)(nil)
 	var fault *controller.Error
@@ -129,6 +129,30 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 			resp.Topics = append(resp.Topics, t)
 		}
 		return resp
+	case *kmsg.AlterPartitionAssignmentsRequest:
+		resp := req.ResponseKind().(*kmsg.AlterPartitionAssignmentsResponse)
+		resp.ErrorCode, resp.ErrorMessage = code, message
+		for _, topic := range req.Topics {
+			t := kmsg.AlterPartitionAssignmentsResponseTopic{Topic: topic.Topic}
+			for _, p := range topic.Partitions {
+				t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsResponseTopicPartition{
+					Partition: p.Partition, ErrorCode: code, ErrorMessage: message,
+				})
+			}
+			resp.Topics = append(resp.Topics, t)
+		}
+		return resp
+	case *kmsg.ListPartitionReassignmentsRequest:
+		resp := req.ResponseKind().(*kmsg.ListPartitionReassignmentsResponse)
+		resp.ErrorCode, resp.ErrorMessage = code, message
+		for _, topic := range req.Topics {
+			t := kmsg.ListPartitionReassignmentsResponseTopic{Topic: topic.Topic}
+			for _, id := range topic.Partitions {
+				t.Partitions = append(t.Partitions, kmsg.ListPartitionReassignmentsResponseTopicPartition{Partition: id})
+			}
+			resp.Topics = append(resp.Topics, t)
+		}
+		return resp
 	}
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
@@ -144,10 +168,6 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 		resp.ErrorCode, resp.IsFenced = code, true
 	case *kmsg.AlterPartitionResponse:
 		resp.ErrorCode = code
-	case *kmsg.AlterPartitionAssignmentsResponse:
-		resp.ErrorCode, resp.ErrorMessage = code, message
-	case *kmsg.ListPartitionReassignmentsResponse:
-		resp.ErrorCode, resp.ErrorMessage = code, message
 	case *kmsg.AddRaftVoterResponse:
 		resp.ErrorCode, resp.ErrorMessage = code, orText(message, err)
 	case *kmsg.RemoveRaftVoterResponse:

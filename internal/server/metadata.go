@@ -85,9 +85,10 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		topic := a.metadataTopic(r, image, req, &req.Topics[i])
 		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code &&
 			a.Config.Bool("auto.create.topics.enable") {
-			if topic.ErrorCode = kerr.TopicAuthorizationFailed.Code; authorizeCreate(r, *topic.Topic) {
-				topic.ErrorCode = kerr.UnknownTopicOrPartition.Code // until creation completes
-				missing = append(missing, *topic.Topic)
+			if authorizeCreate(r, *topic.Topic) {
+				missing = append(missing, *topic.Topic) // reported as unknown until creation completes
+			} else {
+				topic.ErrorCode, topic.AuthorizedOperations = kerr.TopicAuthorizationFailed.Code, operationsUnknown
 			}
 		}
 		if !r.Reserve(&topic) {

@@ -29,6 +29,11 @@ func describedScram(
 	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode, resp.ErrorMessage =
 			kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
+		for _, user := range req.Users {
+			resp.Results = append(resp.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{
+				User: user.Name, ErrorCode: resp.ErrorCode, ErrorMessage: resp.ErrorMessage,
+			})
+		}
 		return resp
 	}
 	resp.ErrorMessage = new("")

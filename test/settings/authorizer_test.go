@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // All connections have the principal User:ANONYMOUS. Node N connects from 10.0.0.N, and clients from 10.0.0.0.
@@ -113,6 +114,39 @@ func TestRestartedNodesEnforceStoredACLs(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestBrokerRecordsDenialsOfAControllerOnlyNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, withAuthorizer, allowEveryone, "1:process.roles=controller", "1:listeners=CONTROLLER://n1:9093")
+		c.must(errors.Join(c.start(1), c.start(2)))
+		_, err := c.send(address(2), denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "*"), time.Minute)
+		c.must(err)
+		advance(1)
+		_, err = c.send(address(2), alterRequest(kmsg.ConfigResourceTypeTopic, "t", "retention.ms=1"), time.Minute)
+		if counts, _ := c.nodes[2].Ledger().Counts(); !errors.Is(err, kerr.TopicAuthorizationFailed) ||
+			counts[ledger.Denied] != 1 {
+			t.Errorf("error %v, %d denials on the broker", err, counts[ledger.Denied])
+		}
+	})
+}
+
+// A controller that has not caught up may lack a DENY, so allow.everyone.if.no.acl.found must not apply.
+func TestControllerWithoutACLsServesOnlySuperUsers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, withAuthorizer, allowEveryone, "2:process.roles=controller", "2:listeners=CONTROLLER://n2:9093",
+			"2:controller.quorum.voters=", "2:controller.quorum.bootstrap.servers=n1:9093")
+		_ = c.start(2) // it runs, but never becomes ready without a quorum
+		for req, want := range map[kmsg.Request]error{
+			&kmsg.DescribeUserSCRAMCredentialsRequest{}: kerr.ClusterAuthorizationFailed,
+			&kmsg.BrokerHeartbeatRequest{}:              kerr.NotController,
+			fetchRequest(0):                             kerr.NotController,
+		} {
+			if _, err := c.send("n2:9093", req, time.Second); !errors.Is(err, want) {
+				t.Errorf("%T: got %v, want %v", req, err, want)
+			}
+		}
+	})
 }
 
 func TestControllersMustBeSuperUsers(t *testing.T) {
