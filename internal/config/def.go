@@ -329,7 +329,8 @@ func (t *table) validate(values map[string]string) error {
 }
 
 var brokerTable = newTable("broker", coreDefs, listenerDefs, logDefs, replicationDefs, groupCoordinatorDefs,
-	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs, authorizerDefs)
+	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs, authenticationDefs, tlsDefs, saslDefs,
+	authorizerDefs)
 var topicTable = newTable("topic", topicDefs)
 var groupTable = newTable("group", groupDefs)
 
