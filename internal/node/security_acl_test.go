@@ -6,52 +6,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
-
-// securityAuthorization covers the SCRAM, ACL and delegation token APIs on both listener types. Token requests on
-// unauthenticated listeners are rejected before authorization.
-func securityAuthorization() []authorizationCase {
-	alter, describe := []denial{{security.Alter, onCluster}}, []denial{{security.Describe, onCluster}}
-	rejected, noTokens := kerr.ClusterAuthorizationFailed, kerr.DelegationTokenRequestNotAllowed
-	return []authorizationCase{
-		{"DescribeAcls", func() kmsg.Request { return aclFilter(1) }, func(r kmsg.Response) int16 {
-			return r.(*kmsg.DescribeACLsResponse).ErrorCode
-		}, describe, rejected},
-		{"CreateAcls", func() kmsg.Request { return aclRule("t") }, func(r kmsg.Response) int16 {
-			return r.(*kmsg.CreateACLsResponse).Results[0].ErrorCode
-		}, alter, rejected},
-		{"DeleteAcls", func() kmsg.Request { return aclRemoval("nothing") }, func(r kmsg.Response) int16 {
-			return r.(*kmsg.DeleteACLsResponse).Results[0].ErrorCode
-		}, alter, rejected},
-		{"DescribeUserScramCredentials",
-			func() kmsg.Request { return kmsg.NewPtrDescribeUserSCRAMCredentialsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeUserSCRAMCredentialsResponse).ErrorCode }, describe,
-			rejected},
-		{"AlterUserScramCredentials", func() kmsg.Request {
-			req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
-			req.Deletions = append(req.Deletions,
-				kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "u", Mechanism: 1})
-			return req
-		}, func(r kmsg.Response) int16 {
-			return r.(*kmsg.AlterUserSCRAMCredentialsResponse).Results[0].ErrorCode
-		}, alter, rejected},
-		{"UnregisterController", func() kmsg.Request {
-			req := kmsg.NewPtrUnregisterControllerRequest()
-			req.ControllerID = 99
-			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.UnregisterControllerResponse).ErrorCode }, alter, rejected},
-		{"CreateDelegationToken", func() kmsg.Request { return kmsg.NewPtrCreateDelegationTokenRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.CreateDelegationTokenResponse).ErrorCode }, nil, noTokens},
-		{"RenewDelegationToken", func() kmsg.Request { return kmsg.NewPtrRenewDelegationTokenRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.RenewDelegationTokenResponse).ErrorCode }, nil, noTokens},
-		{"ExpireDelegationToken", func() kmsg.Request { return kmsg.NewPtrExpireDelegationTokenRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.ExpireDelegationTokenResponse).ErrorCode }, nil, noTokens},
-		{"DescribeDelegationToken", func() kmsg.Request { return kmsg.NewPtrDescribeDelegationTokenRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeDelegationTokenResponse).ErrorCode }, nil, noTokens},
-	}
-}
 
 func aclFilter(kind kmsg.ACLResourceType) *kmsg.DescribeACLsRequest {
 	req := kmsg.NewPtrDescribeACLsRequest()

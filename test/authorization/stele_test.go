@@ -33,6 +33,7 @@ var differences = []struct{ cells, stele, reason string }{
 	{`^DescribeUserScramCredentials . controller .* needed ACLs$`, "Results[RESOURCE_NOT_FOUND]", "the same"},
 	{`^DescribeDelegationToken . controller .* (no ACL|DENY .*|only DESCRIBE)$`, "ok", "the same"},
 	{`^DescribeDelegationToken . controller .* needed ACLs$`, "TokenDetails[ok]", "the same"},
+	{`^ApiVersions .* unauthenticated$`, "ApiKeys[ok]", "Kafka accepts only one before authentication"},
 	{
 		`^Fetch as a follower by id .* existing . needed ACLs$`,
 		"Topics[Partitions[NOT_LEADER_FOR_PARTITION]] Brokers[ok]",
