@@ -203,7 +203,9 @@ func (q accessQuery) grantCommands() []string {
 		if d := q.decide(a); d.Basis == acl.DenyACL {
 			denying := *d.Entry
 			commands = append(commands, "stele acl remove "+aclArguments(denying)+q.suffix)
-			q.entries = slices.DeleteFunc(q.entries, func(e acl.Entry) bool { return viewOfACL(e) == viewOfACL(denying) })
+			q.entries = slices.DeleteFunc(q.entries, func(e acl.Entry) bool {
+				return viewOfACL(e) == viewOfACL(denying)
+			})
 			continue
 		}
 		allowing := acl.Entry{

@@ -41,7 +41,7 @@ func (o *aclOptions) addResourceFlags(cmd *cobra.Command) {
 		security.Group:           flags.StringArrayP("group", "g", nil, "group id, or '*' for all; may be repeated"),
 		security.TransactionalID: flags.StringArray("transactional-id", nil, "transactional id; may be repeated"),
 		security.DelegationToken: flags.StringArray("delegation-token", nil, "delegation token id; may be repeated"),
-		security.User:            flags.StringArray("user-principal", nil, "owner of delegation tokens, such as User:ann"),
+		security.User:            flags.StringArray("user-principal", nil, "token owner, such as User:ann"),
 	}
 	flags.BoolVar(&o.cluster, "cluster", false, "the cluster")
 }
@@ -223,7 +223,8 @@ func (o *aclOptions) entries() ([]acl.Entry, error) {
 			if a.resource == security.TheCluster {
 				e.PatternType = metadata.ACLLiteral
 			}
-			if strings.HasSuffix(e.ResourceName, "*") && (e.ResourceName != "*" || e.PatternType != metadata.ACLLiteral) {
+			wildcard := e.ResourceName == "*" && e.PatternType == metadata.ACLLiteral
+			if strings.HasSuffix(e.ResourceName, "*") && !wildcard {
 				return nil, usagef("%q: '*' is a wildcard only as a whole literal name; for a prefix, omit it and "+
 					"add --resource-pattern-type prefixed", e.ResourceName)
 			}

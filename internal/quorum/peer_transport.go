@@ -52,8 +52,8 @@ const (
 
 var errIdentityMismatch = errors.New("voter identity mismatch")
 
-var errPeerDenied = errors.New("it denies this controller CLUSTER_ACTION and logs the principal as \"access denied\": " +
-	"add the principals of all controllers to super.users on all controllers")
+var errPeerDenied = errors.New("it denies this controller CLUSTER_ACTION and logs the principal as " +
+	"\"access denied\": add the principals of all controllers to super.users on all controllers")
 
 // PeerTransport is the Transport over controller listeners. It also transfers snapshots and runs quorum formation.
 //

@@ -116,7 +116,8 @@ func recordClusterChanges(r *network.Request, resp kmsg.Response) {
 		if req := r.Msg.(*kmsg.UpdateFeaturesRequest); resp.ErrorCode == 0 && !req.ValidateOnly {
 			for _, u := range req.FeatureUpdates {
 				recordEvent(r, ledger.Entry{
-					Reason: ledger.FeatureUpdated, Info: ledger.AdminInfo{Feature: u.Feature, Level: &u.MaxVersionLevel},
+					Reason: ledger.FeatureUpdated,
+					Info:   ledger.AdminInfo{Feature: u.Feature, Level: &u.MaxVersionLevel},
 				})
 			}
 		}

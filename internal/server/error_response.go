@@ -148,7 +148,8 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 		for _, topic := range req.Topics {
 			t := kmsg.ListPartitionReassignmentsResponseTopic{Topic: topic.Topic}
 			for _, id := range topic.Partitions {
-				t.Partitions = append(t.Partitions, kmsg.ListPartitionReassignmentsResponseTopicPartition{Partition: id})
+				t.Partitions = append(t.Partitions,
+					kmsg.ListPartitionReassignmentsResponseTopicPartition{Partition: id})
 			}
 			resp.Topics = append(resp.Topics, t)
 		}

@@ -187,7 +187,8 @@ func TestFetchSessionsAreBoundedInMemory(t *testing.T) {
 	if _, err := beginFetch(c, sessionRequest(second, 1, -1, 6)); err != nil {
 		t.Fatalf("a session that grows within the bound: %v", err)
 	}
-	if _, err := beginFetch(c, sessionRequest(second, 2, -1, 7)); !errors.Is(err, errSessionNotFound) || alive(c, second) {
+	if _, err := beginFetch(c, sessionRequest(second, 2, -1, 7)); !errors.Is(err, errSessionNotFound) ||
+		alive(c, second) {
 		t.Fatalf("a session that outgrows the bound: %v", err)
 	}
 	if c.memory != 4*partitionMemory {

@@ -129,7 +129,8 @@ func describedTokens(
 	self := r.Principal.String()
 	found := controller.DescribeDelegationTokens(image, secret, func(token *metadata.DelegationTokenRecord) bool {
 		concerns := func(principal string) bool {
-			return principal == token.Owner || principal == token.Requester || slices.Contains(token.Renewers, principal)
+			return principal == token.Owner || principal == token.Requester ||
+				slices.Contains(token.Renewers, principal)
 		}
 		if req.Owners != nil && !slices.ContainsFunc(owners, concerns) {
 			return false

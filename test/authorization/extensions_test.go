@@ -36,7 +36,7 @@ func newTenants(t *testing.T, settings ...string) tenants {
 	return c
 }
 
-// allow grants a user an operation on a prefix, or on all resources if name is "*". A combined node enforces it at once.
+// allow grants a user an operation on a prefix, or on all resources if name is "*". It applies at once.
 func (c tenants) allow(user string, g grant, name string) {
 	acl := allowACL("User:"+user, g.op, g.kind, name)
 	if name == "*" {
@@ -70,7 +70,8 @@ func eventsRequest() kmsg.Request {
 // events returns the JSON text of the events that a user may see.
 func (c tenants) events(user string) string {
 	c.t.Helper()
-	return string(wire.LedgerField(&c.expect(user, "", eventsRequest(), nil).(*kmsg.DescribeClusterResponse).UnknownTags))
+	resp := c.expect(user, "", eventsRequest(), nil).(*kmsg.DescribeClusterResponse)
+	return string(wire.LedgerField(&resp.UnknownTags))
 }
 
 // storedEvents returns the content of the events topic once it contains text.
@@ -137,7 +138,8 @@ func TestReplicaIDDoesNotRevealUncommittedOffsets(t *testing.T) {
 	c := newTenants(t)
 	admin[kmsg.Response](c.server, &kmsg.FindCoordinatorRequest{CoordinatorType: 1, CoordinatorKeys: []string{"any"}})
 	x := &target{}
-	admin[kmsg.Response](c.server, &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{newTopic(x.topic())}})
+	admin[kmsg.Response](c.server,
+		&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{newTopic(x.topic())}})
 	producer := admin[*kmsg.InitProducerIDResponse](c.server, initProducer(new(x.txn())))
 	x.producer, x.epoch = producer.ProducerID, producer.ProducerEpoch
 	admin[kmsg.Response](c.server, produce(12, x.topic(), x.id, x))
@@ -146,7 +148,8 @@ func TestReplicaIDDoesNotRevealUncommittedOffsets(t *testing.T) {
 		for user, want := range map[string]int64{"alice": 0, "admin": 1} { // the last stable offset, and the log end
 			req := listOffsets(replica)(x).(*kmsg.ListOffsetsRequest)
 			req.IsolationLevel = 1
-			if got := c.expect(user, "", req, nil).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]; got.Offset != want {
+			got := c.expect(user, "", req, nil).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
+			if got.Offset != want {
 				t.Errorf("%s as replica %d: offset %d, want %d", user, replica, got.Offset, want)
 			}
 		}
@@ -210,7 +213,8 @@ func TestDenialsAreAuditedAndCannotDisplaceOtherEvents(t *testing.T) {
 	c.allow("bob", grant{write, kmsg.ACLResourceTypeTopic, true}, "sec")
 	c.expect("bob", "app", produce(12, "secret", [16]byte{}, nil), kerr.TopicAuthorizationFailed)
 	denials := c.recorded(ledger.Denied)
-	if logged := strings.Count(c.node.log.String(), `level=INFO msg="access denied"`); len(denials) > 50 || logged > 50 {
+	logged := strings.Count(c.node.log.String(), `msg="access denied"`)
+	if len(denials) > 50 || logged > 50 {
 		t.Errorf("%d events and %d log lines", len(denials), logged)
 	}
 	last := denials[len(denials)-1]
@@ -256,7 +260,8 @@ func TestAccessChangesAreAuditedWithoutSecrets(t *testing.T) {
 	}
 	if want := []string{
 		`credential-set {"mechanism":"SCRAM-SHA-256","user":"carol"}`,
-		`quota-changed {"entity":"client-id=\u003cdefault\u003e,user=carol","quota":"producer_byte_rate","value":"10000000"}`,
+		`quota-changed {"entity":"client-id=\u003cdefault\u003e,user=carol",` +
+			`"quota":"producer_byte_rate","value":"10000000"}`,
 		`acl-deleted {"acl":"ALLOW User:alice ALTER on CLUSTER kafka-cluster from 127.0.0.0/8"}`,
 		`token-created {"host":"127.0.0.1","owner":"User:alice","principal":"User:alice","tokenId":"` +
 			token.(*kmsg.CreateDelegationTokenResponse).TokenID + `"}`,
@@ -306,7 +311,10 @@ func TestB112_acl_filters_by_pattern_type(t *testing.T) {
 			}
 			results := admin[*kmsg.DeleteACLsResponse](c.server, &kmsg.DeleteACLsRequest{
 				Filters: []kmsg.DeleteACLsRequestFilter{
-					{ResourceType: kmsg.ACLResourceTypeGroup, ResourcePatternType: anything, Operation: 1, PermissionType: 1},
+					{
+						ResourceType: kmsg.ACLResourceTypeGroup, ResourcePatternType: anything,
+						Operation: 1, PermissionType: 1,
+					},
 					{
 						ResourceType: kmsg.ACLResourceTypeTopic, ResourceName: f.name, ResourcePatternType: f.pattern,
 						Principal: principal, Operation: 1, PermissionType: 1,
@@ -316,7 +324,8 @@ func TestB112_acl_filters_by_pattern_type(t *testing.T) {
 			for _, acl := range results[1].MatchingACLs {
 				deleted = append(deleted, acl.ResourceName)
 			}
-			if strings.Join(described, " ") != f.want || !slices.Equal(deleted, described) || len(results[0].MatchingACLs) > 0 {
+			if strings.Join(described, " ") != f.want || !slices.Equal(deleted, described) ||
+				len(results[0].MatchingACLs) > 0 {
 				t.Errorf("%v filter for %q: described %v, deleted %v", f.pattern, f.want, described, deleted)
 			}
 		}

@@ -246,6 +246,7 @@ func (m *matrix) prepare(s *server) {
 	admin[kmsg.Response](s, &kmsg.CreateDelegationTokenRequest{
 		OwnerPrincipalType: new("User"), OwnerPrincipalName: new("owner-of-a-token"), MaxLifetimeMillis: -1,
 	})
+	admin[kmsg.Response](s, initProducer(nil)) // waits for the broker's first block of producer ids
 	existing := slices.DeleteFunc(slices.Clone(m.targets), func(x *target) bool { return x.missing })
 	topics.Topics = append(topics.Topics, newTopic("committed"))
 	for _, x := range existing {

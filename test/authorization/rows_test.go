@@ -261,8 +261,9 @@ func groupRows() []row {
 		}, onGroup(remove), onTopic(read)),
 		api("", func(x *target) kmsg.Request {
 			return &kmsg.JoinGroupRequest{
-				Group: x.group(), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000, ProtocolType: "consumer",
-				Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte{}}},
+				Group: x.group(), SessionTimeoutMillis: 60_000, RebalanceTimeoutMillis: 60_000,
+				ProtocolType: "consumer",
+				Protocols:    []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: []byte{}}},
 			}
 		}, onGroup(read)),
 		api("", func(x *target) kmsg.Request {
@@ -388,7 +389,8 @@ func configRows() (rows []row) {
 			rows = append(rows, api("of "+c.kind.String(), incremental, onCluster(alterConfigs)).on(wire.ScopeBroker),
 				api("of "+c.kind.String(), incremental, onCluster(clusterAction)).on(wire.ScopeController))
 		} else {
-			rows = append(rows, api("of "+c.kind.String(), incremental, c.on(alterConfigs)), api("of "+c.kind.String(), func(x *target) kmsg.Request {
+			rows = append(rows, api("of "+c.kind.String(), incremental, c.on(alterConfigs)))
+			rows = append(rows, api("of "+c.kind.String(), func(x *target) kmsg.Request {
 				return &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{
 					ResourceType: c.kind, ResourceName: c.name(x),
 					Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: c.setting, Value: &c.value}},
@@ -426,7 +428,8 @@ func clusterRows() []row {
 		}, onCluster(alter)),
 		api("", func(x *target) kmsg.Request {
 			return &kmsg.ElectLeadersRequest{
-				TimeoutMillis: 30_000, Topics: []kmsg.ElectLeadersRequestTopic{{Topic: x.topic(), Partitions: []int32{0}}},
+				TimeoutMillis: 30_000,
+				Topics:        []kmsg.ElectLeadersRequestTopic{{Topic: x.topic(), Partitions: []int32{0}}},
 			}
 		}, onCluster(alter)),
 		api("", func(x *target) kmsg.Request {
@@ -441,7 +444,9 @@ func clusterRows() []row {
 		api("", func(x *target) kmsg.Request {
 			return &kmsg.ListPartitionReassignmentsRequest{
 				TimeoutMillis: 30_000,
-				Topics:        []kmsg.ListPartitionReassignmentsRequestTopic{{Topic: x.topic(), Partitions: []int32{0}}},
+				Topics: []kmsg.ListPartitionReassignmentsRequestTopic{
+					{Topic: x.topic(), Partitions: []int32{0}},
+				},
 			}
 		}, onCluster(describe)),
 		fixed("", describeQuorum(), onCluster(describe)),

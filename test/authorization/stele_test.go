@@ -1,7 +1,7 @@
 package authorization
 
 import (
-	"fmt"
+	"encoding/json"
 	"log/slog"
 	"os"
 	"regexp"
@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/wire"
 	"github.com/stelelog/stele/test/testutil"
@@ -44,7 +45,8 @@ var differences = []struct{ cells, stele, reason string }{
 // stele is a node in the test process.
 type stele struct {
 	*node.Node
-	log testutil.LockedBuffer
+	log   testutil.LockedBuffer
+	level slog.LevelVar
 }
 
 func startStele(t *testing.T, settings ...string) *stele {
@@ -54,10 +56,9 @@ func startStele(t *testing.T, settings ...string) *stele {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, level := &stele{}, new(slog.LevelVar)
-	level.Set(slog.LevelDebug)
-	logger := slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: level}))
-	if n.Node, err = node.Start(t.Context(), c, logger, node.Options{LogLevel: level}); err != nil {
+	n := &stele{}
+	logger := slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: &n.level}))
+	if n.Node, err = node.Start(t.Context(), c, logger, node.Options{LogLevel: &n.level}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(n.Kill)
@@ -71,30 +72,35 @@ func (n *stele) server(t *testing.T) *server {
 	return newServer(t, n.Addr("PLAINTEXT").String(), n.Addr("CONTROLLER").String())
 }
 
-// state describes everything that a request can change: the metadata log, all partitions including the coordinators',
-// group membership, log levels, and the events of changes.
-func (n *stele) state(s *server) string {
-	state := fmt.Sprintln("metadata offset", n.Quorum().Committed().Offset())
+// state lists everything that a request can change: the metadata, all partitions including the coordinators', groups,
+// the log level, and the events of changes.
+func (n *stele) state(s *server) (state []string) {
+	add := func(parts ...any) {
+		text, _ := json.Marshal(parts) // follows pointers, unlike fmt
+		state = append(state, string(text))
+	}
+	for rec := range n.Quorum().Committed().Records() {
+		switch rec := rec.(type) {
+		case *metadata.ProducerIDsRecord: // the broker allocates blocks in the background
+		case *metadata.PartitionRecord: // and reports directories
+			add(rec.TopicID, rec.PartitionID, rec.Replicas, rec.Leader, rec.LeaderEpoch)
+		default:
+			add(rec)
+		}
+	}
 	for name := range n.Image().Topics().All() {
 		partition, err := n.Replicas().Partition(name, 0)
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		state += fmt.Sprintf("%s %+v\n", name, partition.Positions())
+		add(name, partition.Positions())
 	}
-	var groups []string
 	for _, g := range admin[*kmsg.ListGroupsResponse](s, &kmsg.ListGroupsRequest{}).Groups {
-		groups = append(groups, g.Group+" "+g.GroupState+"\n")
+		add(g)
 	}
-	slices.Sort(groups)
-	loggers := admin[*kmsg.DescribeConfigsResponse](s, &kmsg.DescribeConfigsRequest{
-		Resources: []kmsg.DescribeConfigsRequestResource{
-			{ResourceType: kmsg.ConfigResourceTypeBrokerLogger, ResourceName: "1"},
-		},
-	})
 	events, _ := n.Ledger().Counts()
-	delete(events, ledger.Denied)
-	return fmt.Sprintln(state, groups, *loggers.Resources[0].Configs[0].Value, events)
+	add(n.level.Level(), events[ledger.Admin], events[ledger.Access], events[ledger.ConfigChange])
+	return state
 }
 
 func TestMatrixMatchesKafka(t *testing.T) {
@@ -103,11 +109,13 @@ func TestMatrixMatchesKafka(t *testing.T) {
 	n := startStele(t, m.settings()...)
 	s, results := n.server(t), map[string]string{}
 	m.prepare(s)
-	admin[kmsg.Response](s, initProducer(nil)) // allocates the broker's block of producer ids
 	before := n.state(s)
 	m.run(s, true, results)
-	if after := n.state(s); after != before {
-		t.Errorf("denied requests changed the state from\n%s\nto\n%s", before, after)
+	after := n.state(s)
+	for _, item := range slices.Concat(before, after) {
+		if was, is := slices.Contains(before, item), slices.Contains(after, item); was != is {
+			t.Errorf("denied requests changed the state: before %t, after %t: %s", was, is, item)
+		}
 	}
 	m.run(s, false, results)
 
@@ -129,7 +137,8 @@ func TestMatrixMatchesKafka(t *testing.T) {
 	}
 	for _, c := range m.cells {
 		if want, recorded := expected[c.key()]; !recorded {
-			t.Errorf("%s is not recorded; run: go test -tags interop ./test/authorization -run TestKafka -update", c.key())
+			t.Errorf("%s is not recorded; run: go test -tags interop ./test/authorization -run TestKafka -update",
+				c.key())
 		} else if got := results[c.key()]; got != want {
 			t.Errorf("%s\n got: %s\nwant: %s", c.key(), got, want)
 		}

@@ -24,7 +24,7 @@ const (
 
 var authorizerProbes = []probe{
 	{withAuthorizer, allowEveryone, 1, func(c *cluster) bool {
-		_ = c.do(denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationWrite, "*")) // fails without an authorizer
+		_ = c.do(denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationWrite, "*")) // may be disabled
 		advance(0.3)
 		return errors.Is(c.produce(message{}), kerr.TopicAuthorizationFailed)
 	}},
@@ -118,9 +118,11 @@ func TestRestartedNodesEnforceStoredACLs(t *testing.T) {
 
 func TestBrokerRecordsDenialsOfAControllerOnlyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, withAuthorizer, allowEveryone, "1:process.roles=controller", "1:listeners=CONTROLLER://n1:9093")
+		c := newCluster(t, withAuthorizer, allowEveryone, "1:process.roles=controller",
+			"1:listeners=CONTROLLER://n1:9093")
 		c.must(errors.Join(c.start(1), c.start(2)))
-		_, err := c.send(address(2), denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "*"), time.Minute)
+		_, err := c.send(address(2), denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "*"),
+			time.Minute)
 		c.must(err)
 		advance(1)
 		_, err = c.send(address(2), alterRequest(kmsg.ConfigResourceTypeTopic, "t", "retention.ms=1"), time.Minute)
@@ -134,7 +136,8 @@ func TestBrokerRecordsDenialsOfAControllerOnlyNode(t *testing.T) {
 // A controller that has not caught up may lack a DENY, so allow.everyone.if.no.acl.found must not apply.
 func TestControllerWithoutACLsServesOnlySuperUsers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, withAuthorizer, allowEveryone, "2:process.roles=controller", "2:listeners=CONTROLLER://n2:9093",
+		c := newCluster(t, withAuthorizer, allowEveryone,
+			"2:process.roles=controller", "2:listeners=CONTROLLER://n2:9093",
 			"2:controller.quorum.voters=", "2:controller.quorum.bootstrap.servers=n1:9093")
 		_ = c.start(2) // it runs, but never becomes ready without a quorum
 		for req, want := range map[kmsg.Request]error{
