@@ -19,8 +19,8 @@ const (
 // ACLWildcard matches any literal resource name, host or user name.
 const ACLWildcard = "*"
 
-// ACLIndex finds ACLs in a time that does not depend on their number. It is immutable and part of an Image, so the ACL
-// changes of a metadata batch become visible together. The zero value is empty.
+// ACLIndex finds ACLs in a time that the lengths of the names and the address bound, whatever their number. It is
+// immutable and part of an Image, so the ACL changes of a batch become visible together. The zero value is empty.
 //
 // The wildcard resource is stored as the empty prefix, and a host as the bits of its network prefix. Every kind of
 // match is thus a prefix match.
