@@ -97,7 +97,7 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 		}
 		return true
 	}
-	if e.Kind == OutOfRange || e.Kind == Denied { // the only kinds that can repeat without a state change
+	if e.Kind == OutOfRange || e.Kind == Denied || e.Kind == Throttle { // only these can repeat without a state change
 		r.repeats[about] = nil
 	}
 	if e.Kind.Unprivileged() {

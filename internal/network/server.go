@@ -46,6 +46,7 @@ type Options struct {
 	// connections.max.idle.ms; default 10 minutes, negative for no limit
 	MaxIdle time.Duration
 	Limits  *config.ConnectionLimits // static connection limits; nil for none
+	Quotas  QuotaOptions
 	// connections that the file descriptor limit allows; 0 for no limit
 	MaxSockets                int
 	ReceiveBuffer, SendBuffer int           // socket.{receive,send}.buffer.bytes; 0: sized by the kernel
@@ -72,7 +73,7 @@ func (o Options) withDefaults() Options {
 	if o.MaxIdle < 0 {
 		o.MaxIdle = math.MaxInt64
 	}
-	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt})
+	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt, Rate: math.MaxInt})
 	setDefault(&o.MaxSockets, math.MaxInt)
 	setDefault(&o.WriteTimeout, 30*time.Second)
 	setDefault(&o.AuthenticationTimeout, 30*time.Second)
@@ -120,6 +121,7 @@ type Server struct {
 	metrics *metrics
 	lines   quota.LogLimiter
 	batches chan struct{} // one element for each batch buffer in use
+	quota   *clientQuotas
 
 	nextConn  atomic.Uint64
 	listeners []*listener
@@ -147,6 +149,7 @@ func New(o Options) *Server {
 	s.traffic = newTraffic(s.opts.BudgetSize)
 	s.metrics = newMetrics()
 	s.opts.Handlers = slices.Concat([]Handler{s.apiVersions()}, saslHandlers(), s.opts.Handlers)
+	s.quota = newClientQuotas(o.Quotas)
 	s.handlersFor(wire.ScopeBroker)
 	s.handlersFor(wire.ScopeController)
 	return s

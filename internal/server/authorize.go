@@ -78,3 +78,12 @@ func auditForwardedDenials(r *network.Request, field []byte) {
 		}
 	}
 }
+
+// authorizeNode authorizes a request that only nodes send to each other. An authorized one is exempt from quotas.
+func authorizeNode(r *network.Request) bool {
+	ok := authorizeCluster(r, security.ClusterAction)
+	if ok {
+		r.ExemptFromQuotas()
+	}
+	return ok
+}
