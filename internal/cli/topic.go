@@ -100,7 +100,11 @@ func (e *env) created(results kadm.CreateTopicResponses, topics []string, ifAbse
 				Topic: topic, TopicID: admin.TopicIDText(result.ID), Partitions: result.NumPartitions,
 				ReplicationFactor: result.ReplicationFactor,
 			})
-			t.add(topic, result.NumPartitions, result.ReplicationFactor, admin.TopicIDText(result.ID))
+			if id := admin.TopicIDText(result.ID); result.NumPartitions < 0 { // hidden without DESCRIBE_CONFIGS
+				t.add(topic, "-", "-", id)
+			} else {
+				t.add(topic, result.NumPartitions, result.ReplicationFactor, id)
+			}
 		}
 	}
 	if len(made) > 0 {
