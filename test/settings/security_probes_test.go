@@ -242,7 +242,8 @@ func (c *cluster) connect(as client) (*wire.Conn, error) {
 			if conn, err = c.network.Attach(0).Dial(ctx, network, address); err != nil {
 				return nil, err
 			}
-			return tls.Client(conn, as.tls), nil
+			secured := tls.Client(conn, as.tls)
+			return secured, secured.HandshakeContext(ctx)
 		}
 	}
 	if as.sasl != nil {
