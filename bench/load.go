@@ -57,9 +57,13 @@ func generator(job replay.Job) (*exec.Cmd, error) {
 }
 
 func (l load) job(kind string, s server, topic string) replay.Job {
-	return replay.Job{Kind: kind, Addr: s.addr(), PID: s.pid(), Topic: topic, Partitions: l.partitions,
+	job := replay.Job{Kind: kind, Addr: s.addr(), PID: s.pid(), Topic: topic, Partitions: l.partitions,
 		RecordSize: l.record, BatchSize: l.batch,
 		Codec: l.codec, Acks: l.acks, Conns: l.conns, Rate: l.rate}
+	if l.tls {
+		job.TLSAddr = s.tlsAddr()
+	}
+	return job
 }
 
 // inTurn warms each server up with the row's own load, then measures them round by round, in alternating order.
@@ -179,7 +183,7 @@ func (b *bench) hotRow(servers []server, r *row) ([]figure, error) {
 	}
 	bare := 0.0
 	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
-		if s.name() == "stele" && r.load.codec == record.None {
+		if s.name() == "stele" && r.load.codec == record.None && !r.load.tls {
 			var err error
 			if bare, err = b.bareSendfile(s, "hot"); err != nil {
 				return nil, err

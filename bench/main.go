@@ -113,7 +113,7 @@ func (b *bench) run(rep *report) (err error) {
 	for _, mode := range []struct {
 		fixture fixture
 		cpu     int // CPU to pin the servers to, or -1
-	}{{own, -1}, {bound, 1}, {free, -1}, {three, -1}} {
+	}{{own, -1}, {bound, 1}, {encrypted, 1}, {free, -1}, {three, -1}} {
 		var rows []row
 		for _, r := range b.rows {
 			if r.fixture == mode.fixture {
@@ -123,7 +123,7 @@ func (b *bench) run(rep *report) (err error) {
 		if len(rows) == 0 {
 			continue
 		}
-		if mode.fixture == bound && runtime.NumCPU() < 2 {
+		if mode.cpu >= 0 && runtime.NumCPU() < 2 {
 			fmt.Fprintln(os.Stderr,
 				"only one CPU: skipping rows that pin the broker and the generator to separate CPUs")
 			continue
@@ -138,13 +138,13 @@ func (b *bench) run(rep *report) (err error) {
 func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 	var servers []server
 	defer b.stopTrios()
-	if f == bound || f == free {
-		started, stop, err := b.start(cpu)
+	if f != own && f != three {
+		servers = b.serversLike(process{cpu: cpu, tls: f == encrypted})
+		stop, err := b.launch(servers...)
 		if err != nil {
 			return err
 		}
 		defer stop()
-		servers = started
 	}
 	for _, r := range rows {
 		if err := b.ctx.Err(); err != nil {
@@ -165,10 +165,12 @@ func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 }
 
 // servers returns the servers to measure, not yet started.
-func (b *bench) servers(cpu int) []server {
-	s := []server{&stele{process: process{cpu: cpu}, b: b}}
+func (b *bench) servers(cpu int) []server { return b.serversLike(process{cpu: cpu}) }
+
+func (b *bench) serversLike(p process) []server {
+	s := []server{&stele{process: p, b: b}}
 	if b.kafka {
-		s = append(s, &kafka{process: process{cpu: cpu}, b: b})
+		s = append(s, &kafka{process: p, b: b})
 	}
 	return s
 }
@@ -176,6 +178,11 @@ func (b *bench) servers(cpu int) []server {
 // start starts all servers. One idles, using under 1% of a core, while the other is measured.
 func (b *bench) start(cpu int) (servers []server, stop func(), err error) {
 	servers = b.servers(cpu)
+	stop, err = b.launch(servers...)
+	return servers, stop, err
+}
+
+func (b *bench) launch(servers ...server) (stop func(), err error) {
 	stop = func() {
 		for _, s := range servers {
 			s.stop()
@@ -191,8 +198,8 @@ func (b *bench) start(cpu int) (servers []server, stop func(), err error) {
 		}
 		if err != nil {
 			stop()
-			return nil, nil, err
+			return nil, err
 		}
 	}
-	return servers, stop, nil
+	return stop, nil
 }

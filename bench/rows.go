@@ -12,10 +12,11 @@ import (
 type fixture int
 
 const (
-	own   fixture = iota // the row starts its own
-	bound                // servers pinned to one core, the generator to another
-	free                 // both on all cores, which they share with their clients
-	three                // three nodes of each, on all cores
+	own       fixture = iota // the row starts its own
+	bound                    // servers pinned to one core, the generator to another
+	encrypted                // as bound, with a TLS listener
+	free                     // both on all cores, which they share with their clients
+	three                    // three nodes of each, on all cores
 )
 
 // row is one line of the table.
@@ -35,6 +36,7 @@ type load struct {
 	acks                             int16
 	codec                            record.Codec
 	rate                             int
+	tls                              bool
 }
 
 // targets holds the target Stele/Kafka ratios. 0 means no target.
@@ -177,6 +179,8 @@ func allRows(every bool) []row {
 
 	rows = append(rows, row{name: "a quota holds within 10%", section: sectionQuota, fixture: free,
 		load: with(func(l *load) { l.conns = 4 }), measure: (*bench).quotaRow})
+
+	rows = append(rows, securityRows()...)
 
 	tool := func(name string, l load, quick bool, measure func(*bench, []server, *row) ([]figure, error)) {
 		rows = append(rows, row{name: name + " " + l.String(), section: sectionTools, fixture: free, quick: quick,

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -36,6 +38,8 @@ type server interface {
 	// exec starts the process and does not wait for it.
 	exec() error
 	addr() string
+	// tlsAddr returns the address of the TLS listener, if the server has one.
+	tlsAddr() string
 	// data returns the log directory.
 	data() string
 	pid() int
@@ -49,6 +53,8 @@ type server interface {
 type process struct {
 	dir         string
 	port, cport int
+	tls         bool
+	tlsPort     int
 	cpu         int // CPU to pin to, or -1
 	cmd         *exec.Cmd
 	done        chan struct{}
@@ -59,6 +65,9 @@ func (p *process) fresh(b *bench) (err error) {
 		return err
 	}
 	if p.port, err = reference.FreePort(); err != nil {
+		return err
+	}
+	if p.tlsPort, err = reference.FreePort(); err != nil {
 		return err
 	}
 	p.cport, err = reference.FreePort()
@@ -126,8 +135,9 @@ func (p *process) stop() {
 
 type stele struct {
 	process
-	b    *bench
-	http int // pprof port, or 0
+	b        *bench
+	http     int // pprof port, or 0
+	settings []string
 }
 
 func (s *stele) name() string { return "stele" }
@@ -150,9 +160,13 @@ func (s *stele) httpAddr() string {
 }
 
 func (s *stele) exec() error {
-	return s.start(exec.Command(s.b.stele, "serve", "--data-dir", filepath.Join(s.dir, "data"),
-		"--set", fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", s.port, s.cport), "--set",
-		"http.listen="+s.httpAddr(), "--set", deleteSoon))
+	listeners, err := s.listenerSettings()
+	if err != nil {
+		return err
+	}
+	settings := slices.Concat(listeners, s.settings, []string{"http.listen=" + s.httpAddr(), deleteSoon})
+	return s.start(exec.Command(s.b.stele, append([]string{"serve", "--data-dir", s.data()},
+		harness.SetFlags(settings...)...)...))
 }
 
 type kafka struct {
@@ -166,7 +180,12 @@ func (k *kafka) format() error {
 	if err := k.fresh(k.b); err != nil {
 		return err
 	}
-	_, err := reference.Run(k.b.ctx, "format", k.dir, strconv.Itoa(k.port), strconv.Itoa(k.cport), deleteSoon)
+	listeners, err := k.listenerSettings()
+	if err != nil {
+		return err
+	}
+	format := []string{"format", k.dir, strconv.Itoa(k.port), strconv.Itoa(k.cport), deleteSoon}
+	_, err = reference.Run(k.b.ctx, append(format, listeners...)...)
 	return err
 }
 

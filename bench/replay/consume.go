@@ -93,11 +93,11 @@ type fetcher struct {
 }
 
 func newFetcher(j *Job, batchSize, records int) (*fetcher, error) {
-	nc, err := net.Dial("tcp", j.Addr)
+	nc, err := j.dial()
 	if err != nil {
 		return nil, err
 	}
-	in, err := newStream(nc.(*net.TCPConn))
+	in, err := newStream(nc)
 	if err != nil {
 		return nil, err
 	}
@@ -226,16 +226,20 @@ func EndOffsets(addr, topic string, partitions int) ([]int64, error) {
 
 // stream reads a connection and discards skipped bytes in the kernel (MSG_TRUNC). The first error is sticky.
 type stream struct {
-	nc   *net.TCPConn
-	raw  syscall.RawConn
+	nc   net.Conn
+	raw  syscall.RawConn // nil with TLS, whose bytes must be decrypted
 	buf  [4096]byte
 	r, w int
 	read int64 // bytes taken or skipped
 	err  error
 }
 
-func newStream(nc *net.TCPConn) (*stream, error) {
-	raw, err := nc.SyscallConn()
+func newStream(nc net.Conn) (*stream, error) {
+	tcp, plain := nc.(*net.TCPConn)
+	if !plain {
+		return &stream{nc: nc}, nil
+	}
+	raw, err := tcp.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
@@ -303,6 +307,10 @@ func (s *stream) skip(n int) {
 		if s.need(n); s.err == nil {
 			s.read -= int64(n)
 		}
+		return
+	}
+	if s.raw == nil {
+		_, s.err = io.CopyN(io.Discard, s.nc, int64(n))
 		return
 	}
 	for n > 0 {

@@ -7,11 +7,13 @@
 package replay
 
 import (
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"os"
 	"runtime"
 	"syscall"
@@ -34,6 +36,8 @@ const (
 type Job struct {
 	Kind string
 	Addr string
+	// TLSAddr, if set, is the TLS listener that carries the records of Produce and Consume.
+	TLSAddr string
 	// PID is the broker process whose CPU time is measured during the job, or 0.
 	PID        int
 	Topic      string
@@ -177,4 +181,12 @@ func fileNames(dir string) ([]string, error) {
 		}
 	}
 	return names, nil
+}
+
+// dial opens a connection for the job's records.
+func (j *Job) dial() (net.Conn, error) {
+	if j.TLSAddr == "" {
+		return net.Dial("tcp", j.Addr)
+	}
+	return tls.Dial("tcp", j.TLSAddr, &tls.Config{InsecureSkipVerify: true, DynamicRecordSizingDisabled: true})
 }

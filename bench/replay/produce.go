@@ -72,7 +72,7 @@ func produce(j *Job) (*Result, error) {
 	}
 	conns := make([]*producer, j.Conns)
 	for i := range conns {
-		nc, err := net.Dial("tcp", j.Addr)
+		nc, err := j.dial()
 		if err != nil {
 			return nil, err
 		}

@@ -82,7 +82,7 @@ func discard(j *Job) (*Result, error) {
 		return nil, err
 	}
 	defer nc.Close()
-	in, err := newStream(nc.(*net.TCPConn))
+	in, err := newStream(nc)
 	if err != nil {
 		return nil, err
 	}

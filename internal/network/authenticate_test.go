@@ -218,6 +218,9 @@ func TestHandshakeVersion0IsFollowedByBareMessages(t *testing.T) {
 	})
 }
 
+// advance lets virtual time pass in a synctest bubble.
+func advance(d time.Duration) { <-time.After(d) }
+
 func second[A, B any](_ A, b B) B { return b }
 
 func TestSessionMustBeRenewedByTheSamePrincipal(t *testing.T) {
@@ -230,7 +233,7 @@ func TestSessionMustBeRenewedByTheSamePrincipal(t *testing.T) {
 				t.Fatalf("lifetime %d", lifetime)
 			}
 		}
-		time.Sleep(61 * time.Second)
+		advance(61 * time.Second)
 		renewed, changed, expired := clients[0], clients[1], clients[2]
 		if renewed.login("alice", "a"); renewed.principal() != "alice" {
 			t.Error("the renewed session has another principal")
@@ -257,7 +260,7 @@ func TestOwnClientRenewsItsSessionUnderLoad(t *testing.T) {
 		results := make(chan error)
 		for i := range 200 {
 			go func() {
-				time.Sleep(time.Duration(i/4*i) * time.Millisecond)
+				advance(time.Duration(i/4*i) * time.Millisecond)
 				results <- second(conn.Request(t.Context(), metadataRequest()))
 			}()
 		}
@@ -312,7 +315,7 @@ func TestStalledHandshakesMakeRoomForOtherClients(t *testing.T) {
 				for range 300 {
 					s.connect(2, nil)
 				}
-				time.Sleep(time.Second)
+				advance(time.Second)
 				began := time.Now()
 				c := s.connect(2, nil)
 				if c.login("alice", "a"); c.principal() != "alice" || time.Since(began) > 3*time.Second {
@@ -338,7 +341,7 @@ func TestUnauthenticatedClientsShareAByteLimit(t *testing.T) {
 			c.handshake("PLAIN")
 			_, _ = c.Write(large[:len(large)-1]) // fails once the limit is reached
 		}
-		time.Sleep(time.Second)
+		advance(time.Second)
 		if n := s.Connections(); n > sharedPendingBytes/450_000 || s.Stats().RequestMemory != 0 {
 			t.Errorf("%d connections hold their messages, %d bytes of the budgets", n, s.Stats().RequestMemory)
 		}

@@ -329,6 +329,8 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
+				"http.security.protocol", "connection.authentication.timeout.ms", "java.security.auth.login.config",
+				"java.security.krb5.conf",
 			},
 		},
 	} {
@@ -347,7 +349,8 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				continue
 			}
 			switch want.Name { // dynamic in Kafka, applied only at startup in Stele
-			case "listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir":
+			case "listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir",
+				"sasl.mechanism.inter.broker.protocol":
 				want.ReadOnly = true
 			}
 			if int8(entry.ConfigType) != want.ConfigType || entry.ReadOnly != want.ReadOnly ||

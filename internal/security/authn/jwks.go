@@ -223,6 +223,7 @@ func (k *keySet) get(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	defer k.client.CloseIdleConnections() // also ends a dial that has outlived the request
 	resp, err := k.client.Do(req)
 	if err != nil {
 		return errors.Unwrap(err) // without the URL

@@ -71,6 +71,7 @@ func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error
 		return nil, err
 	}
 	return cachedTokens(func(ctx context.Context) (*oauth2.Token, error) {
+		defer client.CloseIdleConnections() // also ends a dial that has outlived the request
 		token, err := credentials.Token(context.WithValue(ctx, oauth2.HTTPClient, client))
 		if rejected, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 			// The library's message has the whole response, which may echo the credentials.
