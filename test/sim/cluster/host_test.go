@@ -72,6 +72,15 @@ type brokenDisk struct {
 	short bool // writes are partial
 }
 
+// securedControllers make the faults hit authentication, re-authentication and the loading of ACLs too.
+var securedControllers = []string{
+	"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT", "connections.max.reauth.ms=20000",
+	"sasl.enabled.mechanisms=PLAIN", "sasl.mechanism.controller.protocol=PLAIN",
+	"sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required " +
+		"username=node password=p user_node=p;",
+	"authorizer.class.name=" + config.StandardAuthorizer, "super.users=User:node", "allow.everyone.if.no.acl.found=true",
+}
+
 // nodeConfig returns what every node is configured with; times are shorter than the defaults, so that more happens.
 func (w *world) nodeConfig(id int) *config.Broker {
 	set := []string{
@@ -101,6 +110,9 @@ func (w *world) nodeConfig(id int) *config.Broker {
 		set = append(set, "process.roles=broker", fmt.Sprintf("listeners=PLAINTEXT://n%d:9092", id))
 	}
 	set = append(set, "controller.listener.names=CONTROLLER")
+	if w.seed%3 == 0 {
+		set = append(set, securedControllers...)
+	}
 	c, _, err := config.Parse(config.Sources{Set: append(set, w.settings...)})
 	if err != nil {
 		panic(err)
