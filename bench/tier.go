@@ -67,7 +67,7 @@ func (b *bench) launch(s server) error {
 }
 
 func (b *bench) newStele(settings ...[]string) *stele {
-	return &stele{process: process{cpu: -1, settings: slices.Concat(settings...)}, b: b}
+	return &stele{process: process{cpu: -1}, settings: slices.Concat(settings...), b: b}
 }
 
 // onS3 runs measure with a node that tiers to a new S3 server, without the proxy.
@@ -214,7 +214,7 @@ func (b *bench) tierReadDirectory(_ []server, r *row) ([]figure, error) {
 		if err != nil {
 			return nil, err
 		}
-		servers = append(servers, &kafka{process: process{cpu: -1, settings: append(settings, tierSoon...)}, b: b})
+		servers = append(servers, &kafka{process: process{cpu: -1}, settings: append(settings, tierSoon...), b: b})
 	}
 	for _, s := range servers {
 		if err := b.launch(s); err != nil {

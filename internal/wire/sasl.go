@@ -1,12 +1,12 @@
 package wire
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/saturate"
@@ -37,9 +37,10 @@ func (c *Conn) authenticate(ctx context.Context) error {
 	if err := c.exchange(ctx, &kmsg.SASLHandshakeRequest{Mechanism: mechanism.Name()}, handshake); err != nil {
 		return err
 	}
+	const illegalSASLState = 34
 	switch handshake.ErrorCode {
 	case 0:
-	case kerr.IllegalSaslState.Code:
+	case illegalSASLState:
 		return rejected(fmt.Errorf("the listener at %s does not use SASL", c.address))
 	default:
 		return rejected(fmt.Errorf("the listener at %s has only the mechanisms %s", c.address,
@@ -50,11 +51,8 @@ func (c *Conn) authenticate(ctx context.Context) error {
 		if err := c.exchange(ctx, &kmsg.SASLAuthenticateRequest{SASLAuthBytes: message}, resp); err != nil {
 			return err
 		}
-		if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-			if resp.ErrorMessage != nil {
-				err = fmt.Errorf("%s", *resp.ErrorMessage)
-			}
-			return rejected(err)
+		if resp.ErrorCode != 0 {
+			return rejected(fmt.Errorf("%s (error code %d)", *cmp.Or(resp.ErrorMessage, new("rejected")), resp.ErrorCode))
 		}
 		c.renewAt = time.Time{}
 		if resp.SessionLifetimeMillis > 0 {

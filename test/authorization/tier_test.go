@@ -1,0 +1,42 @@
+package authorization
+
+import (
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// A chosen topic ID gives access to that topic's remote records, and the request can also create credentials.
+func TestRestoreNeedsAlterOnTheCluster(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{newTopic("restored")}}
+	req.UnknownTags.Set(wire.TagRestore, []byte("{}"))
+	create := grant{op: kmsg.ACLOperationCreate, kind: kmsg.ACLResourceTypeTopic}
+	c.allow("alice", create, "*")
+	c.expect("alice", "", req, kerr.ClusterAuthorizationFailed)
+	c.allow("bob", grant{op: kmsg.ACLOperationAlter, kind: kmsg.ACLResourceTypeCluster}, "*")
+	c.expect("bob", "", req, kerr.TopicAuthorizationFailed)
+	c.allow("bob", create, "restored")
+	c.expect("bob", "", req, nil)
+}
+
+func TestTierStatusNeedsDescribe(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	status := func(topics string) kmsg.Request {
+		req := kmsg.NewPtrDescribeClusterRequest()
+		req.UnknownTags.Set(wire.TagTier, []byte(topics))
+		return req
+	}
+	c.allow("alice", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeTopic}, "open")
+	c.expect("alice", "", status(`["open"]`), nil)
+	c.expect("alice", "", status(`["open","secret"]`), kerr.TopicAuthorizationFailed)
+	c.expect("alice", "", status(`[]`), kerr.ClusterAuthorizationFailed)
+	c.allow("bob", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeCluster}, "*")
+	c.expect("bob", "", status(`[]`), nil)
+	c.expect("bob", "", status(`[`), kerr.InvalidRequest)
+}
