@@ -51,21 +51,6 @@ func (b *bench) smallCache() string {
 	return fmt.Sprint("remote.log.index.file.cache.total.size.bytes=", b.bytes/8)
 }
 
-// launch formats and starts a server, and waits for its first acknowledged write.
-func (b *bench) launch(s server) error {
-	if err := s.format(); err != nil {
-		return err
-	}
-	if err := s.exec(); err != nil {
-		return err
-	}
-	_, err := b.firstAck(s, "first", time.Now())
-	if err != nil {
-		s.stop()
-	}
-	return err
-}
-
 func (b *bench) newStele(settings ...[]string) *stele {
 	return &stele{process: process{cpu: -1}, settings: slices.Concat(settings...), b: b}
 }
@@ -83,10 +68,11 @@ func (b *bench) onS3(measure func(*stele, *s3server.Server) error, settings ...s
 	}
 	defer store.Stop()
 	s := b.newStele(store.Settings("bench"), []string{"remote.log.storage.s3.endpoint=" + store.Direct}, tierSoon, settings)
-	if err := b.launch(s); err != nil {
+	stop, err := b.launch(s)
+	if err != nil {
 		return err
 	}
-	defer s.stop()
+	defer stop()
 	return measure(s, store)
 }
 
@@ -216,11 +202,12 @@ func (b *bench) tierReadDirectory(_ []server, r *row) ([]figure, error) {
 		}
 		servers = append(servers, &kafka{process: process{cpu: -1}, settings: append(settings, tierSoon...), b: b})
 	}
+	stop, err := b.launch(servers...)
+	if err != nil {
+		return nil, err
+	}
+	defer stop()
 	for _, s := range servers {
-		if err := b.launch(s); err != nil {
-			return nil, err
-		}
-		defer s.stop()
 		if _, err := b.fillTiered(s, "cold", b.bytes/2, true); err != nil {
 			return nil, err
 		}
@@ -272,7 +259,7 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 			return err
 		}
 		// A restart discards the memory of the producer's load, which the consumers could otherwise reuse.
-		if _, err := b.restarted(s); err != nil {
+		if _, err := b.killAndStart(s); err != nil {
 			return err
 		}
 		before, err := probe.RSS(s.pid())
@@ -294,8 +281,8 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("added", "added RSS, MB", samples).steleAtMost(200), makeFigure("rate", "MB/s", samples)}, err
 }
 
-// restarted kills a node, and returns the time from its start to the first acknowledged write.
-func (b *bench) restarted(s server) (time.Duration, error) {
+// killAndStart kills a node, and returns the time from its start to the first acknowledged write.
+func (b *bench) killAndStart(s server) (time.Duration, error) {
 	s.kill()
 	began := time.Now()
 	if err := s.exec(); err != nil {

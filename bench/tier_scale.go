@@ -109,14 +109,15 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 		return 0, 0, err
 	}
 	s := b.newStele(directoryStore(dir), []string{"cluster.id=bench"})
-	if err := b.launch(s); err != nil {
+	stop, err := b.launch(s)
+	if err != nil {
 		return 0, 0, err
 	}
-	defer s.stop()
+	defer stop()
 	if out, err := exec.Command(b.stele, "tier", "restore", "synthetic", "-b", s.addr()).CombinedOutput(); err != nil {
 		return 0, 0, fmt.Errorf("restore: %w: %s", err, out)
 	}
-	if took, err = b.restarted(s); err != nil {
+	if took, err = b.killAndStart(s); err != nil {
 		return 0, 0, err
 	}
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.addr()))

@@ -252,7 +252,7 @@ func (r *Restore) commitGroup(
 	ctx context.Context, group string, offsets []tier.CommittedOffset,
 ) (kadm.OffsetResponses, error) {
 	adm := kadm.NewClient(r.client)
-	current, err := adm.FetchOffsets(ctx, group)
+	current, err := retryCoordinator(ctx, func() (kadm.OffsetResponses, error) { return adm.FetchOffsets(ctx, group) })
 	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return nil, err
 	}
@@ -270,13 +270,23 @@ func (r *Restore) commitGroup(
 	if len(missing) == 0 {
 		return nil, nil
 	}
-	// The coordinator's metadata can lag behind that of the partitions' leaders.
-	for deadline := time.Now().Add(QueryTimeout); ; time.Sleep(50 * time.Millisecond) {
-		results, err := adm.CommitOffsets(ctx, group, missing)
+	return retryCoordinator(ctx, func() (kadm.OffsetResponses, error) { return adm.CommitOffsets(ctx, group, missing) })
+}
+
+// retryCoordinator repeats a request after retriable errors, for up to leaderWait. In a new cluster the first request
+// creates __consumer_offsets, and a coordinator may not know a restored topic yet.
+func retryCoordinator(ctx context.Context, request func() (kadm.OffsetResponses, error)) (kadm.OffsetResponses, error) {
+	for deadline := time.Now().Add(leaderWait); ; {
+		results, err := request()
 		if err = cmp.Or(err, results.Error()); err == nil {
 			return results, nil
 		} else if !kerr.IsRetriable(err) || time.Now().After(deadline) {
 			return nil, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -47,7 +47,11 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 	load := newLoad(history, 200*time.Millisecond)
 	t.Cleanup(load.cancel)
 	load.startProducers(c.front, 8, topics)
-	load.goes(func() { load.consume(load.stopped, groupMember(c.front, "current", topics), "current") })
+	load.goes(func() {
+		member := groupMember(c.front, "current", topics)
+		defer member.CloseAllowingRebalance()
+		load.consume(load.stopped, member, "current")
+	})
 
 	inStore := func(name string, f s3server.Fault, killed int) fault {
 		return fault{name, func(c *cluster, order []int) {
@@ -58,7 +62,9 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 	}
 	checker := newChecker(t, c.front, history, topics...)
 	check := func(when string) { checker.check(when, false) }
-	// The first round is always an outage, during which a node restarts.
+	// The first round is always an outage, during which a node restarts. The new leader of an empty partition would wait
+	// for the store.
+	c.awaitUploads(tieredPartitions)
 	store.Inject(s3server.Unavailable)
 	c.crash(0)
 	c.heal()

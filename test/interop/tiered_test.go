@@ -61,12 +61,15 @@ func TestTieredTopicsLookAsOnKafka(t *testing.T) {
 		runs = append(runs, r)
 	}
 	for i, want := range runs[1].seen {
+		t.Logf("DEBUG %q", want)
 		if got := runs[0].seen[i]; got != want {
 			t.Errorf("%s:\nStele:\n%s\nKafka:\n%s", want[0], got[1], want[1])
 		}
 	}
-	if committed := runs[0].seen[0][1]; !strings.Contains(committed, "commit-") || strings.Contains(committed, "abort-") {
-		t.Errorf("read_committed returned:\n%s", committed)
+	for _, committed := range runs[0].seen[:2] { // equal outputs must not be empty ones
+		if strings.Count(committed[1], "commit-") != 4 || strings.Contains(committed[1], "abort-") {
+			t.Errorf("%s:\n%s", committed[0], committed[1])
+		}
 	}
 }
 
