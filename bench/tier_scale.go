@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/internal/epoch"
@@ -49,8 +50,8 @@ func (b *bench) tierReplica(_ []server, _ *row) ([]figure, error) {
 		}
 		defer follower.stop()
 		if err := b.until("the second broker", func() (bool, error) {
-			cluster, err := admin.BrokerMetadata(b.ctx)
-			return len(cluster.Brokers) == 2, err
+			cluster, err := kmsg.NewPtrDescribeClusterRequest().RequestWith(b.ctx, client)
+			return err == nil && len(cluster.Brokers) == 2, err
 		}); err != nil {
 			return err
 		}

@@ -61,7 +61,6 @@ func TestTieredTopicsLookAsOnKafka(t *testing.T) {
 		runs = append(runs, r)
 	}
 	for i, want := range runs[1].seen {
-		t.Logf("DEBUG %q", want)
 		if got := runs[0].seen[i]; got != want {
 			t.Errorf("%s:\nStele:\n%s\nKafka:\n%s", want[0], got[1], want[1])
 		}
