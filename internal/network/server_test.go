@@ -36,7 +36,7 @@ func TestRealClientReadsVersions(t *testing.T) {
 	for _, k := range resp.ApiKeys {
 		got[k.ApiKey] = [2]int16{k.MinVersion, k.MaxVersion}
 	}
-	want := map[int16][2]int16{0: {0, 13}, 3: {0, 13}, 18: {0, 5}, 22: {0, 4}}
+	want := map[int16][2]int16{0: {0, 13}, 3: {0, 13}, 17: {0, 1}, 18: {0, 5}, 22: {0, 4}, 36: {0, 2}}
 	if len(got) != len(want) {
 		t.Errorf("advertised %v, want %v", got, want)
 	}

@@ -36,7 +36,9 @@ func TestEndpoint(t *testing.T) {
 	t.Parallel()
 	ready := NewReadiness("metadata", "listeners")
 	metrics := NewRegistry()
-	e, err := Start(net.Listen, "127.0.0.1:0", Handler(metrics, ready))
+	pages := Handler(metrics, ready)
+	pages.Handle("/debug/pprof/", Profiles())
+	e, err := Start(net.Listen, "127.0.0.1:0", pages)
 	if err != nil {
 		t.Fatal(err)
 	}
