@@ -10,23 +10,25 @@ import (
 
 // advice maps protocol errors to a suggested action.
 var advice = map[*kerr.Error]string{
-	kerr.DuplicateVoter:            "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
-	kerr.TopicAlreadyExists:        "choose another name, or `stele topic alter` to change it",
-	kerr.UnknownTopicOrPartition:   "no such topic; `stele topic list` shows those that exist",
-	kerr.InvalidTopicException:     "use letters, digits, dot, dash and underscore, at most 249 of them",
-	kerr.InvalidReplicationFactor:  "the replication factor exceeds the number of brokers; `stele cluster describe` lists them",
-	kerr.InvalidPartitions:         "the number of partitions must be positive, and can only grow",
-	kerr.NonEmptyGroup:             "the group has members; stop its consumers first",
-	kerr.GroupIDNotFound:           "no such group; `stele group list` shows those that exist",
-	kerr.InvalidConfig:             "names and values are Kafka's; `stele config get --topic TOPIC --all`, or --broker ID --all, lists them",
-	kerr.MessageTooLarge:           "the topic's max.message.bytes is lower; `stele config get --topic TOPIC max.message.bytes` shows it",
-	kerr.TopicDeletionDisabled:     "the broker runs with delete.topic.enable=false",
-	kerr.NotLeaderForPartition:     "leadership just moved; try again",
-	kerr.BrokerIDNotRegistered:     "no such broker; `stele cluster describe` lists them",
-	kerr.MismatchedEndpointType:    "that is a controller listener; set --bootstrap-server to a client listener (default 127.0.0.1:9092)",
-	kerr.CoordinatorNotAvailable:   "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
-	kerr.CoordinatorLoadInProgress: "the coordinator is loading; try again",
-	kerr.TransactionalIDNotFound:   "no such transactional id; `stele txn list` shows those that exist",
+	kerr.DuplicateVoter:                   "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
+	kerr.TopicAlreadyExists:               "choose another name, or `stele topic alter` to change it",
+	kerr.UnknownTopicOrPartition:          "no such topic; `stele topic list` shows those that exist",
+	kerr.InvalidTopicException:            "use letters, digits, dot, dash and underscore, at most 249 of them",
+	kerr.InvalidReplicationFactor:         "the replication factor exceeds the number of brokers; `stele cluster describe` lists them",
+	kerr.InvalidPartitions:                "the number of partitions must be positive, and can only grow",
+	kerr.NonEmptyGroup:                    "the group has members; stop its consumers first",
+	kerr.GroupIDNotFound:                  "no such group; `stele group list` shows those that exist",
+	kerr.InvalidConfig:                    "names and values are Kafka's; `stele config get --topic TOPIC --all`, or --broker ID --all, lists them",
+	kerr.MessageTooLarge:                  "the topic's max.message.bytes is lower; `stele config get --topic TOPIC max.message.bytes` shows it",
+	kerr.TopicDeletionDisabled:            "the broker runs with delete.topic.enable=false",
+	kerr.NotLeaderForPartition:            "leadership just moved; try again",
+	kerr.BrokerIDNotRegistered:            "no such broker; `stele cluster describe` lists them",
+	kerr.MismatchedEndpointType:           "that is a controller listener; set --bootstrap-server to a client listener (default 127.0.0.1:9092)",
+	kerr.CoordinatorNotAvailable:          "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
+	kerr.CoordinatorLoadInProgress:        "the coordinator is loading; try again",
+	kerr.DelegationTokenAuthDisabled:      "set the same delegation.token.secret.key on every node",
+	kerr.DelegationTokenRequestNotAllowed: "this needs a connection authenticated by SASL or a client certificate, and not by a token",
+	kerr.TransactionalIDNotFound:          "no such transactional id; `stele txn list` shows those that exist",
 }
 
 // WrapError returns an error that names the operation, the cause, the broker's optional message and, for known protocol
@@ -57,6 +59,12 @@ func WrapError(what string, err error, message ...string) error {
 
 // IsTopicExists reports whether err is TOPIC_ALREADY_EXISTS.
 func IsTopicExists(err error) bool { return errors.Is(err, kerr.TopicAlreadyExists) }
+
+// IsDenied reports whether err is an authorization error.
+func IsDenied(err error) bool {
+	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) ||
+		errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.TransactionalIDAuthorizationFailed)
+}
 
 // IsUnknownTopic reports whether err is UNKNOWN_TOPIC_OR_PARTITION.
 func IsUnknownTopic(err error) bool { return errors.Is(err, kerr.UnknownTopicOrPartition) }
