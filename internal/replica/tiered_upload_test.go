@@ -18,10 +18,10 @@ import (
 func TestR01_zombie_leader_is_fenced(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
 		c.write(1, 20)
-		resume := make(chan struct{})
+		paused, resume := context.WithCancel(t.Context())
 		c.setFault(func(r storeRequest, do func() error) error {
 			if r.broker == 1 && r.op == "putIf" {
-				<-resume
+				<-paused.Done()
 			}
 			return do()
 		})
@@ -29,7 +29,7 @@ func TestR01_zombie_leader_is_fenced(t *testing.T) {
 		c.broker(2).apply(c.election(2, metadata.Recovered)) // broker 1 does not learn of it
 		c.write(2, 60)
 		c.expectRemote(0, 60)
-		close(resume)
+		resume()
 		c.write(1, 50)
 		c.expectRemote(0, 60)
 		c.expectLog(1, 0, 20, 50)
@@ -463,10 +463,10 @@ func TestDisablingDuringARoundKeepsTheLocalLog(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.keepLocal(-1)
 		c.write(1, 30)
-		resume := make(chan struct{})
+		paused, resume := context.WithCancel(t.Context())
 		c.setFault(func(r storeRequest, do func() error) error {
 			if r.name == "manifest" {
-				<-resume
+				<-paused.Done()
 			}
 			return do()
 		})
@@ -475,7 +475,7 @@ func TestDisablingDuringARoundKeepsTheLocalLog(t *testing.T) {
 		c.configure(func(t *TopicConfig, _ *tier.Settings) {
 			t.Log.Tiered, t.Tier = false, tier.TopicConfig{DeleteOnDisable: true}
 		})
-		close(resume)
+		resume()
 		settle(5 * time.Second)
 		c.expectLog(1, 10, 10, 30)
 	})
