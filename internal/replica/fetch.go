@@ -218,7 +218,8 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 			done = true
 		}
 	}
-	return done || res.bytes() >= req.MinBytes
+	n := res.bytes()
+	return done || n >= req.MinBytes && (n > 0 || !res.pending())
 }
 
 // emptyResult returns a result with no records and all offsets -1.

@@ -49,6 +49,9 @@ func (m *Manager) schedule() {
 			}
 			if short && now.Sub(early) >= shortRetention {
 				early = now
+				for _, p := range m.partitions() {
+					p.pokeTier()
+				}
 				m.retain()
 			}
 			m.o.Dirs.Housekeep(now)
@@ -89,7 +92,6 @@ func (m *Manager) retain() {
 		if p.Err() != nil {
 			continue
 		}
-		p.pokeTier()
 		switch n, err := p.log().Retain(m.now()); {
 		case errors.Is(err, log.ErrClosed): // moved or deleted
 		case err != nil:

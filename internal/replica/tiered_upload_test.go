@@ -484,8 +484,10 @@ func TestDisablingDuringARoundKeepsTheLocalLog(t *testing.T) {
 // During an outage, replicas still free the disk space of segments that they know to be uploaded.
 func TestLocalRetentionContinuesDuringAnOutage(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
-		c.keepLocal(4)
+		c.keepLocal(-1)
 		c.write(1, 50)
+		c.keepLocal(4)
+		settle(time.Second) // the follower reads the manifest for its first segment
 		c.storeDown()
 		c.write(1, 60)
 		c.write(1, 100)

@@ -16,16 +16,16 @@ import (
 
 const (
 	// tiering uses the root of node 1's disk as the store. Nodes share cluster.store instead if it is set.
-	tiering    = "remote.log.storage.system.enable=true remote.log.storage.url=file:/// "
-	quickTier  = tiering + "remote.log.manager.task.interval.ms=500 "
-	offloading = quickTier + "log.local.retention.bytes=1 "
-	keptLocal  = quickTier + "log.local.retention.bytes=100000 log.local.retention.ms=3600000 "
+	tiering     = "remote.log.storage.system.enable=true remote.log.storage.url=file:/// "
+	quickRounds = "remote.log.manager.task.interval.ms=500 "
+	quickTier   = tiering + quickRounds
+	offloading  = quickTier + "log.local.retention.bytes=1 "
+	keptLocal   = quickTier + "log.local.retention.bytes=100000 log.local.retention.ms=3600000 "
 )
 
 var tierProbes = []probe{
-	{"remote.log.storage.system.enable=true", "remote.log.storage.url=file:///", 0, func(c *cluster) bool {
-		return c.startWithTopic(1) == nil && uploads(c)
-	}},
+	{"remote.log.storage.system.enable=true", "remote.log.storage.url=file:/// " + quickRounds, 0,
+		func(c *cluster) bool { return c.startWithTopic(1) == nil && uploads(c) }},
 	{"remote.log.storage.url=file:///missing", quickTier, 1, not(uploads)},
 	{"remote.storage.enable=true", quickTier, 1, func(c *cluster) bool {
 		c.alterTopic(smallSegments)
