@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,7 +34,7 @@ func recorded(t *testing.T, name string) []byte {
 func everything() []Handler {
 	var hs []Handler
 	for _, a := range wire.APIs() {
-		if a.Key != wire.KeyApiVersions && a.Key != 71 && a.Key != 72 {
+		if !slices.Contains([]int16{wire.KeyApiVersions, keySaslHandshake, keySaslAuthenticate, 71, 72}, a.Key) {
 			hs = append(hs, Handler{Key: a.Key, Scopes: a.Scopes, Handle: func(*Request) Response { return NoReply() }})
 		}
 	}
