@@ -61,6 +61,15 @@ func (c *conn) authenticate() error {
 	if c.ln.security == nil {
 		return nil
 	}
+	// The static settings may contain a password or a CA that dynamic ones have replaced.
+	if c.ln.configured != nil {
+		select {
+		case <-c.ln.configured:
+		case <-c.handling.Done():
+			c.pending.release()
+			return context.Cause(c.handling)
+		}
+	}
 	server := c.ln.security.Server()
 	c.socket = &socket{Conn: c.nc, meter: c.pending.charge}
 	c.r.Reset(c.socket)

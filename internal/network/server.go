@@ -187,7 +187,7 @@ func (s *Server) Start() error {
 			return &ListenError{Listener: l.Name, Address: l.Address, Err: err}
 		}
 		ln := &listener{
-			name: l.Name, scope: l.Scope, security: l.Security, dedicated: l.Dedicated,
+			name: l.Name, scope: l.Scope, security: l.Security, configured: l.Configured, dedicated: l.Dedicated,
 			handlers: s.handlersFor(l.Scope), l: nl,
 		}
 		if l.Security != nil {

@@ -74,7 +74,7 @@ func (n *Node) httpPrincipal(r *http.Request, ip net.IP) (security.Principal, er
 	case <-r.Context().Done():
 		return security.Anonymous, r.Context().Err()
 	}
-	image, _ := n.controllerCredentials(r.Context())
+	image, _ := n.credentials(r.Context())
 	identity, err := authn.VerifyPassword(image, user, password)
 	if err != nil {
 		ledger.Record(n.logger, ledger.Entry{

@@ -217,10 +217,14 @@ func (n *Node) listen() error {
 }
 
 func (n *Node) listener(l config.Listener, scope wire.Scope) network.Listener {
-	return network.Listener{
+	listener := network.Listener{
 		Name: l.Name, Address: l.Address(), Scope: scope, Security: n.secured(l.Name),
 		Dedicated: l.Name == n.config.InterBrokerListener() && len(n.config.ClientListeners()) > 1,
 	}
+	if scope == wire.ScopeBroker { // controllers must authenticate each other before they can read any metadata
+		listener.Configured = n.serving
+	}
+	return listener
 }
 
 // openDirectories locks the data directories, then formats those that are new.

@@ -104,10 +104,7 @@ func (n *Node) loadSecurity() error {
 		if o.Protocol == config.Plaintext {
 			continue
 		}
-		o.ClusterID, o.Metadata = n.plan.ClusterID, n.brokerCredentials
-		if o.Controller {
-			o.Metadata = n.controllerCredentials
-		}
+		o.ClusterID, o.Metadata = n.plan.ClusterID, n.credentials
 		o.Env = authn.Env{ReadFile: n.readCredentialFile, Dial: n.opts.Dial}
 		l, err := authn.NewListener(o, config.Layers{Static: n.config})
 		if err != nil {
@@ -182,20 +179,9 @@ func (n *Node) readCredentialFile(name string) ([]byte, error) {
 	return vfs.ReadFile(n.fs, name)
 }
 
-// brokerCredentials returns the metadata with which broker listeners authenticate. Like every request, it waits until
-// the broker serves, so that a valid user is not rejected during startup.
-func (n *Node) brokerCredentials(ctx context.Context) (*metadata.Image, error) {
-	select {
-	case <-n.serving:
-		return n.acls.newest(), nil
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
-}
-
-// controllerCredentials cannot wait, because controllers authenticate each other to catch up. Until then it has no
-// users: stale metadata could contain a deleted one.
-func (n *Node) controllerCredentials(context.Context) (*metadata.Image, error) {
+// credentials returns the metadata with which listeners authenticate. Until the node has caught up, it has no users:
+// stale metadata could contain a deleted one. Broker listeners authenticate only after that.
+func (n *Node) credentials(context.Context) (*metadata.Image, error) {
 	if image := n.acls.newest(); image != nil {
 		return image, nil
 	}
