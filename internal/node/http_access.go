@@ -9,16 +9,11 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/net/netutil"
-
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
 )
-
-// maxHTTPConnections keeps HTTP clients, which need no credentials, from taking the file descriptors of the logs.
-const maxHTTPConnections = 256
 
 // listenHTTPSocket opens the socket of http.listen, with TLS if http.security.protocol is SSL.
 func (n *Node) listenHTTPSocket(network, address string) (net.Listener, error) {
@@ -26,7 +21,7 @@ func (n *Node) listenHTTPSocket(network, address string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	l = netutil.LimitListener(l, maxHTTPConnections)
+	l = &evictingListener{Listener: l}
 	secured := n.secured(config.HTTPListener)
 	if secured == nil {
 		return l, nil
