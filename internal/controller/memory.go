@@ -37,6 +37,26 @@ func (o *op) boundedResult(reply any) Result {
 	return o.result(true, reply)
 }
 
+// boundedToken is result for a request that creates a token for owner. Tokens have their own share of the memory,
+// because creating one needs no ACL and an administrator cannot remove it. One owner gets a quarter of that share.
+func (o *op) boundedToken(owner string, reply TokenReply) Result {
+	var all, own int64
+	for _, token := range o.img.DelegationTokens().All() {
+		n := entryBytes + len(token.Owner) + len(token.Requester)
+		for _, renewer := range token.Renewers {
+			n += entryBytes + len(renewer)
+		}
+		if all += imageCopies * int64(n); token.Owner == owner {
+			own += imageCopies * int64(n)
+		}
+	}
+	if most := o.c.opt.MemoryLimit / 64; most > 0 && (all > most || own > most/4) {
+		return failed(errorf(ErrPolicyViolation, "delegation tokens may use %d bytes on node %d, and those of one "+
+			"owner %d: expire some, or raise the controller's memory limit", most, o.c.opt.NodeID, most/4))
+	}
+	return o.result(true, reply)
+}
+
 // createsCoordinatorTopic reports whether a request only creates a coordinator's topic with its configured size. That
 // must succeed at the limit too, or no group or transaction could start.
 func (c *Controller) createsCoordinatorTopic(req *kmsg.CreateTopicsRequest) bool {
@@ -68,7 +88,7 @@ func (c *Controller) topicBytes(img *metadata.Image) int64 {
 	return imageCopies*n + fullest*logBytes
 }
 
-// settingBytes estimates the memory of configurations, quotas, ACLs, credentials and tokens.
+// settingBytes estimates the memory of configurations, quotas, ACLs and credentials.
 func settingBytes(img *metadata.Image) int64 {
 	n := 0
 	for resource, values := range img.ConfigResources().All() {
@@ -84,12 +104,6 @@ func settingBytes(img *metadata.Image) int64 {
 	}
 	for _, credential := range img.ScramCredentials().All() {
 		n += entryBytes + len(credential.Name) + len(credential.Salt)
-	}
-	for _, token := range img.DelegationTokens().All() {
-		n += entryBytes + len(token.Owner) + len(token.Requester)
-		for _, renewer := range token.Renewers {
-			n += entryBytes + len(renewer)
-		}
 	}
 	return imageCopies * int64(n)
 }

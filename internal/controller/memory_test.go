@@ -39,3 +39,38 @@ func TestMetadataIsBoundedByTheMemoryLimit(t *testing.T) {
 		t.Errorf("above the limit, growing: %v; shrinking: %v", grow, shrink)
 	}
 }
+
+// Every authenticated client can create tokens, and only their owners and renewers can remove them.
+func TestTokensOfOneUserLeaveRoomForOtherMetadata(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t, "delegation.token.secret.key=secret")
+	k.start(1)
+	k.c.opt.MemoryLimit = 1 << 20
+	create := func(owner string) error {
+		return k.apply(k.c.CreateDelegationToken(k.at(), &kmsg.CreateDelegationTokenRequest{}, owner, owner)).Err
+	}
+	fill := func(owner string) (created int) {
+		for ; create(owner) == nil; created++ {
+			if created > 1000 {
+				t.Fatal("tokens have no limit")
+			}
+		}
+		return created
+	}
+	if greedy, other := fill("User:greedy"), fill("User:other"); greedy == 0 || other == 0 {
+		t.Errorf("the first user got %d tokens, and the second %d", greedy, other)
+	}
+	for name := "User:a"; fill(name) > 0; name += "a" {
+		if len(name) > 100 {
+			t.Fatal("the tokens of all users have no limit")
+		}
+	}
+	if err := k.apply(k.c.AlterUserScramCredentials(k.at(), &kmsg.AlterUserSCRAMCredentialsRequest{
+		Upsertions: []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{{
+			Name: "a-new-administrator", Mechanism: 1, Iterations: 4096, Salt: make([]byte, 24),
+			SaltedPassword: make([]byte, 32),
+		}},
+	})).Err; err != nil {
+		t.Errorf("a credential while tokens are at their limit: %v", err)
+	}
+}

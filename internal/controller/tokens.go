@@ -72,7 +72,7 @@ func (c *Controller) CreateDelegationToken(
 			at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
 	}
 	o.add(rec)
-	return o.boundedResult(TokenReply{*rec, rec.HMAC(secret)})
+	return o.boundedToken(owner, TokenReply{*rec, rec.HMAC(secret)})
 }
 
 // findToken returns the unexpired token with the given HMAC, if principal is its owner or a renewer.
