@@ -99,8 +99,10 @@ func (s *scram) lookup(ctx context.Context, name string, token bool) (scramAccou
 	account := scramAccount{user: name, salt: s.sign([]byte(s.clusterID), name)[:24], iterations: defaultIterations}
 	if token {
 		t, ok := image.DelegationTokens().Get(name)
-		if ok && s.tokenSecret != "" && time.Now().UnixMilli() <= t.ExpirationTimestamp {
-			_, account.user, _ = strings.Cut(t.Owner, ":")
+		// The creation was authorized for the owner's type and name, so another type must not log in as a user.
+		if ok && strings.HasPrefix(t.Owner, "User:") && s.tokenSecret != "" &&
+			time.Now().UnixMilli() <= t.ExpirationTimestamp {
+			account.user = strings.TrimPrefix(t.Owner, "User:")
 			account.expires = time.UnixMilli(t.ExpirationTimestamp)
 			s.accept(&account, base64.StdEncoding.EncodeToString(t.HMAC(s.tokenSecret)))
 		}

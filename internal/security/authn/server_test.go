@@ -32,13 +32,15 @@ var (
 	testKeys  = pki.NewKeytab("keytab-secret", service, "HTTP/broker@HOME")
 	liveToken = &metadata.DelegationTokenRecord{TokenID: "live", Owner: "User:owner", ExpirationTimestamp: 1 << 42}
 	deadToken = &metadata.DelegationTokenRecord{TokenID: "dead", Owner: "User:owner", ExpirationTimestamp: 1}
+	// An ACL that denies CREATE_TOKENS for User:owner does not cover this owner.
+	groupToken = &metadata.DelegationTokenRecord{TokenID: "group", Owner: "Group:owner", ExpirationTimestamp: 1 << 42}
 )
 
 // newServer returns a listener with every mechanism.
 func newServer(t testing.TB, controller bool, settings ...string) *Server {
 	t.Helper()
 	delta := metadata.NewDelta(metadata.EmptyImage())
-	records := []metadata.Record{liveToken, deadToken}
+	records := []metadata.Record{liveToken, deadToken, groupToken}
 	for _, text := range []string{
 		"SCRAM-SHA-256=[name=alice,password=secret-256]", "SCRAM-SHA-512=[name=alice,password=secret-512]",
 		`SCRAM-SHA-256=[name="a,b=c",password=secret,iterations=5000]`, "SCRAM-SHA-256=[name=node,password=new-secret]",
@@ -147,6 +149,7 @@ func TestMechanismsAcceptOnlyValidCredentials(t *testing.T) {
 		"SCRAM, user as token":     {saslscram.Auth{User: "alice", Pass: "secret-256", IsToken: true}.AsSha256Mechanism(), "", "token is unknown"},
 		"delegation token":         {tokenLogin(liveToken, "token-secret").AsSha512Mechanism(), "owner", ""},
 		"delegation token, forged": {tokenLogin(liveToken, "").AsSha512Mechanism(), "", "HMAC is wrong"},
+		"delegation token, group":  {tokenLogin(groupToken, "token-secret").AsSha256Mechanism(), "", "token is unknown"},
 		"delegation token, old":    {tokenLogin(deadToken, "token-secret").AsSha256Mechanism(), "", "expired"},
 
 		"JWT":                    {token(signer.Token(claims())), "alice", ""},
