@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -41,6 +42,9 @@ type kerberos struct {
 	replays *replayCache
 }
 
+// hostNameFallback matches a setting of MIT Kerberos 1.18 that the library rejects.
+var hostNameFallback = regexp.MustCompile(`(?im)^[ \t]*dns_canonicalize_hostname[ \t]*=[ \t]*fallback\b.*$`)
+
 // krb5Config reads the Kerberos configuration. With no file at the default path, it returns the library's defaults.
 func (l *loader) krb5Config(v config.Values) (*krbconfig.Config, error) {
 	const setting = "java.security.krb5.conf"
@@ -54,7 +58,7 @@ func (l *loader) krb5Config(v config.Values) (*krbconfig.Config, error) {
 	}
 	var c *krbconfig.Config
 	if err == nil {
-		c, err = krbconfig.NewFromString(string(text))
+		c, err = krbconfig.NewFromString(hostNameFallback.ReplaceAllString(string(text), ""))
 	}
 	if _, harmless := errors.AsType[krbconfig.UnsupportedDirective](err); err != nil && !harmless {
 		return nil, fmt.Errorf("%s %s: %w", setting, path, err)
