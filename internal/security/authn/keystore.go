@@ -153,6 +153,10 @@ func parsePKCS12(data []byte, password string, withKeys bool) (s store, err erro
 		if s.certificates, err = pkcs12.DecodeTrustStore(data, password); err == nil {
 			return s, nil
 		}
+		// As in Java, a file without a password, such as cacerts, can be read with any.
+		if certificates, err := pkcs12.DecodeTrustStore(data, ""); err == nil {
+			return store{certificates: certificates}, nil
+		}
 	}
 	// One file may serve as both key store and trust store.
 	key, first, others, chainErr := pkcs12.DecodeChain(data, password)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"software.sslmate.com/src/go-pkcs12"
+
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/test/pki"
 )
@@ -152,5 +154,18 @@ func TestTruncatedStoreIsAnError(t *testing.T) {
 				t.Fatalf("%d bytes of %s were loaded", n, name)
 			}
 		}
+	}
+}
+
+// Since Java 18, cacerts is a PKCS12 file without a password, and Java ignores the customary "changeit".
+func TestPasswordlessTrustStoreIgnoresThePassword(t *testing.T) {
+	file, err := pkcs12.Passwordless.EncodeTrustStore([]*x509.Certificate{pki.NewCA("ca").Certificate}, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := newLoader(Env{ReadFile: func(string) ([]byte, error) { return file, nil }})
+	trusted, err := l.trusted(values(t, "ssl.truststore.location=cacerts", "ssl.truststore.password=changeit"))
+	if len(trusted) != 1 {
+		t.Errorf("%d certificates: %v", len(trusted), err)
 	}
 }
