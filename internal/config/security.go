@@ -82,8 +82,21 @@ func (l Layers) Listener(listener, mechanism string) Values {
 		if text, ok := l.ListenerOverride(listener, mechanism, name); ok {
 			return text, true
 		}
+		if location, inline := storeLocations[name]; inline {
+			if path, _ := l.ListenerOverride(listener, "", location); path != "" {
+				return "", false
+			}
+		}
 		return l.lookup(name)
 	}}
+}
+
+// storeLocations maps the settings of inline stores to those of store files. A listener's own file replaces a global
+// inline store, which would otherwise take precedence.
+var storeLocations = map[string]string{
+	"ssl.keystore.key":               "ssl.keystore.location",
+	"ssl.keystore.certificate.chain": "ssl.keystore.location",
+	"ssl.truststore.certificates":    "ssl.truststore.location",
 }
 
 // ListenerOverride returns the value of a setting that is given with the prefix of this listener.

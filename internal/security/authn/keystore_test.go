@@ -169,3 +169,27 @@ func TestPasswordlessTrustStoreIgnoresThePassword(t *testing.T) {
 		t.Errorf("%d certificates: %v", len(trusted), err)
 	}
 }
+
+// A listener that is restricted to its own CA must not trust the CAs of the other listeners instead.
+func TestListenersStoreFileOverridesGlobalInlineStore(t *testing.T) {
+	global, own := pki.NewCA("global"), pki.NewCA("own")
+	static, _, err := config.Parse(config.Sources{Set: []string{
+		"ssl.keystore.type=PEM", "ssl.keystore.key=" + string(global.KeyPEM()),
+		"ssl.keystore.certificate.chain=" + string(global.CertificatePEM()), "listener.name.l.ssl.keystore.location=own",
+		"ssl.truststore.type=PEM", "ssl.truststore.certificates=" + string(global.CertificatePEM()),
+		"listener.name.l.ssl.truststore.location=own",
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := NewListener(ListenerOptions{
+		Name: "L", Protocol: config.SSL, Accept: true,
+		Env: Env{ReadFile: func(string) ([]byte, error) { return own.PEM(), nil }},
+	}, config.Layers{Static: static})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m := l.current.Load().tls; !m.trusted[0].Equal(own.Certificate) || !m.pairs[0].Leaf.Equal(own.Certificate) {
+		t.Errorf("the listener trusts %s and is %s", m.trusted[0].Subject, m.pairs[0].Leaf.Subject)
+	}
+}
