@@ -29,6 +29,9 @@ const (
 	keySaslAuthenticate = int16(kmsg.SASLAuthenticate)
 	// maxHandshakeRequest limits ApiVersions and SaslHandshake before authentication, in bytes.
 	maxHandshakeRequest = 4 << 10
+	// maxRenewalMessage limits a SASL message during re-authentication, which no memory budget covers, in bytes. The
+	// largest OAuth token and the largest ticket of Active Directory fit.
+	maxRenewalMessage = 72 << 10
 )
 
 var (
@@ -273,7 +276,9 @@ func (c *conn) saslStep(
 	ctx context.Context, exchange *authn.Exchange, mechanism string, bare bool, limit int,
 ) (done bool, err error) {
 	renewing := !c.identity.Expires.IsZero()
-	if !renewing {
+	if renewing {
+		limit = min(limit, maxRenewalMessage)
+	} else {
 		c.mechanism = mechanism
 	}
 	r, message, err := c.readSASLMessage(bare, limit)

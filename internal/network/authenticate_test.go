@@ -430,3 +430,16 @@ func (c *scriptedConn) Read(p []byte) (int, error)     { return c.Reader.Read(p)
 func (*scriptedConn) Write(p []byte) (int, error)      { return len(p), nil }
 func (*scriptedConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (*scriptedConn) SetWriteDeadline(time.Time) error { return nil }
+
+// No memory budget covers these messages, and the number of authenticated connections is large.
+func TestReauthenticationMessagesAreSmall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSecured(t, config.SASLPlaintext, Options{}, "connections.max.reauth.ms=60000")
+		c := s.connect(2, nil)
+		c.login("alice", "a")
+		c.handshake("PLAIN")
+		c.send([]byte{0, 2, 0, 0})
+		c.wantClosed()
+		s.wantFailure("a message of 131072 bytes")
+	})
+}
