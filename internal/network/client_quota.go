@@ -86,11 +86,9 @@ type usage struct {
 	until time.Time // end of the throttle; zero if there is none
 }
 
-// exemptAPI reports whether a request is part of connection setup, when its user is not known yet.
-func (c *conn) exemptAPI(key int16) bool {
-	return key == wire.KeyApiVersions && !c.throttle.greeted ||
-		key == int16(kmsg.SASLHandshake) || key == int16(kmsg.SASLAuthenticate)
-}
+// exemptAPI reports whether a request is part of connection setup. Authentication never reaches the quotas, so a SASL
+// request that does is not exempt.
+func (c *conn) exemptAPI(key int16) bool { return key == wire.KeyApiVersions && !c.throttle.greeted }
 
 // awaitQuota blocks while the connection is muted. The next request, of size bytes, stays in the socket meanwhile.
 func (c *conn) awaitQuota(key int16, size int) error {

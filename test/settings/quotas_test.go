@@ -339,3 +339,18 @@ func TestConnectionQuotaOfAnAddress(t *testing.T) {
 		}
 	})
 }
+
+func TestSASLRequestsAfterAuthenticationAreCharged(t *testing.T) {
+	withCluster(t, "", 1, func(c *cluster) {
+		c.setQuota("client-id=greedy", "request_percentage", 0.001)
+		client := c.rawClient("greedy")
+		if took := elapsed(func() {
+			for range 40 {
+				client.send(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: make([]byte, 16<<10)})
+				client.receive(&kmsg.SASLAuthenticateRequest{})
+			}
+		}); took < 5 {
+			c.t.Errorf("the requests took only %v s", took)
+		}
+	})
+}
