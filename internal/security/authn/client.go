@@ -10,7 +10,6 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"sync"
 
 	krbclient "github.com/jcmturner/gokrb5/v8/client"
 	"github.com/jcmturner/gokrb5/v8/credentials"
@@ -32,7 +31,7 @@ type Client struct {
 
 	tls           *tlsMaterial
 	kerberos      *krbclient.Client
-	usingKerberos sync.Mutex
+	usingKerberos chan struct{} // a lock, held during requests to the KDC
 }
 
 // NewClient loads the credentials that a Kafka client's properties describe: security.protocol, sasl.mechanism, ssl.*
@@ -185,19 +184,24 @@ func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error 
 				"configure a keytab", path, err)
 		}
 	}
-	c.SASL = &lockedMechanism{saslkerberos.Auth{Client: c.kerberos, Service: service}.AsMechanism(), &c.usingKerberos}
+	c.usingKerberos = make(chan struct{}, 1)
+	c.SASL = &lockedMechanism{saslkerberos.Auth{Client: c.kerberos, Service: service}.AsMechanism(), c.usingKerberos}
 	return nil
 }
 
 // lockedMechanism serializes the use of a Kerberos client, whose login and Destroy are not safe for concurrent use.
 type lockedMechanism struct {
 	sasl.Mechanism
-	mu *sync.Mutex
+	lock chan struct{}
 }
 
 func (m *lockedMechanism) Authenticate(ctx context.Context, host string) (_ sasl.Session, _ []byte, err error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	select {
+	case m.lock <- struct{}{}:
+		defer func() { <-m.lock }()
+	case <-ctx.Done():
+		return nil, nil, ctx.Err()
+	}
 	defer recoverInvalid(&err)
 	return m.Mechanism.Authenticate(ctx, host)
 }
@@ -235,8 +239,8 @@ func (c *Client) Dialer(dial DialFunc) DialFunc {
 // Close stops the renewal of Kerberos tickets. Open connections are not affected.
 func (c *Client) Close() {
 	if c != nil && c.kerberos != nil {
-		c.usingKerberos.Lock()
-		defer c.usingKerberos.Unlock()
+		c.usingKerberos <- struct{}{}
+		defer func() { <-c.usingKerberos }()
 		c.kerberos.Destroy()
 	}
 }
