@@ -2,6 +2,9 @@ module github.com/stelelog/stele
 
 go 1.26.0
 
+// Java accepts such certificates, and one of them would make a whole trust store unreadable.
+godebug x509negativeserial=1
+
 require (
 	github.com/HdrHistogram/hdrhistogram-go v1.4.0
 	github.com/MicahParks/jwkset v0.11.4

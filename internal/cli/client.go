@@ -143,7 +143,7 @@ func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
 			}
 			s.timeout = min(max(saturate.Millis(int64(ms)), minRequestTimeout), maxRequestTimeout)
 		default:
-			unused = append(unused, name)
+			unused = append(unused, config.PrintableName(name))
 		}
 	}
 	if len(s.bootstrap) == 0 {

@@ -240,7 +240,7 @@ func (l Layers) DescribeBroker() []Entry {
 		}
 	}
 	for name, isUnknown := range unknown {
-		if isUnknown && printableName(name) == name {
+		if isUnknown && PrintableName(name) == name {
 			_, static := l.Static.Given(name)
 			e := Entry{Name: name, ReadOnly: static, Sensitive: true, Type: UnknownType}
 			if d, prefixed := LookupBroker(name); prefixed {

@@ -219,7 +219,7 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	for _, p := range props {
 		if before, twice := seen[p.Key]; twice {
 			warnings = append(warnings, Warning{
-				fileName, printableName(p.Key), fmt.Sprintf("given twice, line %d replaces line %d", p.Line, before),
+				fileName, PrintableName(p.Key), fmt.Sprintf("given twice, line %d replaces line %d", p.Line, before),
 			})
 		}
 		seen[p.Key] = p.Line
@@ -256,9 +256,9 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	return b, warnings, nil
 }
 
-// printableName hides a name that may be part of a secret: a multi-line private key whose line continuations are
+// PrintableName hides a name that may be part of a secret: a multi-line private key whose line continuations are
 // missing is parsed as a series of names.
-func printableName(name string) string {
+func PrintableName(name string) string {
 	if len(name) > 16 && !strings.Contains(name, ".") {
 		return "[hidden]"
 	}

@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -32,49 +31,53 @@ func (b *Broker) expandReferences(src Sources) error {
 		}
 		providers[name] = p
 	}
-	for _, name := range slices.Sorted(maps.Keys(b.given)) {
+	b.providers = providers
+	for _, name := range b.GivenNames() {
 		g := b.given[name]
-		var errs error
-		g.value = reference.ReplaceAllStringFunc(g.value, func(text string) string {
-			parts := reference.FindStringSubmatch(text)
-			p, declared := providers[parts[1]]
-			if !declared {
-				errs = fmt.Errorf("config provider %q is not declared; add it to config.providers and set %s%s.class",
-					parts[1], providerPrefix, parts[1])
-				return ""
-			}
-			value, err := p(parts[2], parts[3])
-			errs = errors.Join(errs, err)
-			return value
-		})
-		if errs != nil {
-			return &SourceError{g.source, fmt.Errorf("cannot resolve %s: %w", name, errs)}
+		var err error
+		if g.value, err = b.expand(name, g.value); err != nil {
+			return &SourceError{g.source, err}
 		}
 		b.given[name] = g
 	}
 	return nil
 }
 
-// ExpandClient returns a client's properties with their config provider references resolved, and without the
-// properties that declare the providers. Only Env and ReadFile of src are used.
-func ExpandClient(properties map[string]string, src Sources) (map[string]string, error) {
-	b := &Broker{given: map[string]given{}}
-	for name, value := range properties {
-		b.given[name] = given{value: value}
+func (b *Broker) expand(name, value string) (string, error) {
+	var errs error
+	value = reference.ReplaceAllStringFunc(value, func(text string) string {
+		parts := reference.FindStringSubmatch(text)
+		p, declared := b.providers[parts[1]]
+		if !declared {
+			errs = fmt.Errorf("config provider %q is not declared; add it to config.providers and set %s%s.class",
+				parts[1], providerPrefix, parts[1])
+			return ""
+		}
+		value, err := p(parts[2], parts[3])
+		errs = errors.Join(errs, err)
+		return value
+	})
+	if errs != nil {
+		return "", fmt.Errorf("cannot resolve %s: %w", name, errs)
 	}
-	// Without providers, Java leaves ${...} as it is; it can be part of a password.
-	if len(SplitList(properties["config.providers"])) > 0 {
-		if err := b.expandReferences(src); err != nil {
-			return nil, errors.Unwrap(err)
+	return value, nil
+}
+
+// ForListener returns the layers with only those per-broker dynamic settings that have the listener's prefix, and with
+// their config provider references resolved. References keep passwords out of the metadata log.
+func (l Layers) ForListener(listener string) (Layers, error) {
+	own := map[string]string{}
+	for name, value := range l.Broker {
+		if ListenerOf(name) != listener {
+			continue
+		}
+		var err error
+		if own[name], err = l.Static.expand(name, value); err != nil {
+			return l, err
 		}
 	}
-	expanded := map[string]string{}
-	for name, g := range b.given {
-		if name != "config.providers" && !strings.HasPrefix(name, providerPrefix) {
-			expanded[name] = g.value
-		}
-	}
-	return expanded, nil
+	l.Broker = own
+	return l, nil
 }
 
 func (b *Broker) newProvider(name string, src Sources) (provider, error) {

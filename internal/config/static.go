@@ -10,7 +10,8 @@ import (
 
 // Broker is a node's immutable static configuration.
 type Broker struct {
-	given map[string]given
+	given     map[string]given
+	providers map[string]provider
 }
 
 // Given returns the explicit value of name, ignoring alternates and defaults. A nil Broker has no values.
@@ -40,7 +41,7 @@ func (b *Broker) validate() ([]Warning, error) {
 		}
 		d, known := LookupBroker(name)
 		if !known {
-			warnings = append(warnings, Warning{g.source, printableName(name), "not a known setting; ignored"})
+			warnings = append(warnings, Warning{g.source, PrintableName(name), "not a known setting; ignored"})
 			continue
 		}
 		if listener, _, prefixed := splitListenerPrefix(name); prefixed && !b.mentionsListener(listener) {

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -67,7 +68,7 @@ func (t traffic) used() int64 { return t.clients.used() + t.admin.used() + t.con
 func (c *conn) budgetsFor(key int16) *budgets {
 	t := &c.srv.traffic
 	if c.ln.scope == wire.ScopeController {
-		if key == wire.KeyApiVersions || c.ln.handlers[key].ControlPlane {
+		if (key == wire.KeyApiVersions || c.ln.handlers[key].ControlPlane) && c.isNode() {
 			return t.control
 		}
 		return t.admin
@@ -77,6 +78,13 @@ func (c *conn) budgetsFor(key int16) *budgets {
 		return t.brokers
 	}
 	return t.clients
+}
+
+// isNode reports whether the connection's principal has CLUSTER_ACTION. Other users of a controller listener must not
+// compete with raft for memory.
+func (c *conn) isNode() bool {
+	client := security.RequestContext{Principal: c.identity.Principal, ClientAddr: c.ip, Listener: c.ln.name, Silent: true}
+	return c.srv.opts.Authorizer.Authorize(client, security.ClusterAction, security.TheCluster)
 }
 
 // FromBroker reports whether the request comes from a verified broker of this cluster.

@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/wire"
 	"github.com/stelelog/stele/test/pki"
@@ -58,10 +59,10 @@ func startSecured(t testing.TB, protocol config.SecurityProtocol, o Options, set
 	delta := metadata.NewDelta(metadata.EmptyImage())
 	_ = delta.Replay(credential, 0)
 	image := delta.Apply(0, 1)
-	security, err := authn.NewListener(authn.ListenerOptions{
+	secured, err := authn.NewListener(authn.ListenerOptions{
 		Name: "L", Protocol: protocol, Accept: true,
-		Metadata: func(context.Context) (*metadata.Image, error) { return image, nil },
-	}, config.Layers{Static: static})
+		Metadata: func() *metadata.Image { return image },
+	}, static)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +70,7 @@ func startSecured(t testing.TB, protocol config.SecurityProtocol, o Options, set
 		s.net, s.addr = simnet.New(1), "n1:9092"
 		o.Listen = s.net.Attach(1).Listen
 	}
-	o.Listeners = []Listener{{Name: "L", Address: s.addr, Scope: wire.ScopeBroker, Security: security}}
+	o.Listeners = []Listener{{Name: "L", Address: s.addr, Scope: wire.ScopeBroker, Security: secured}}
 	o.Logger = s.events.Logger(slog.New(slog.DiscardHandler))
 	o.Handlers = append(o.Handlers, metadataHandler(func(r *Request) Response {
 		return Reply(&kmsg.MetadataResponse{Brokers: []kmsg.MetadataResponseBroker{{Host: r.Principal.Name}}})
@@ -442,4 +443,25 @@ func TestReauthenticationMessagesAreSmall(t *testing.T) {
 		c.wantClosed()
 		s.wantFailure("a message of 131072 bytes")
 	})
+}
+
+type nobodyIsANode struct{ security.AllowAll }
+
+func (nobodyIsANode) Authorize(security.RequestContext, security.Operation, security.Resource) bool {
+	return false
+}
+
+func TestControlPlaneMemoryNeedsClusterAction(t *testing.T) {
+	for authorizer, administrative := range map[security.Authorizer]bool{security.AllowAll{}: false, nobodyIsANode{}: true} {
+		_, addr := start(t, Options{
+			Authorizer: authorizer, Listeners: []Listener{{Name: "C", Address: "127.0.0.1:0", Scope: wire.ScopeController}},
+			Handlers: []Handler{{Key: 3, Scopes: wire.ScopeController, ControlPlane: true, Handle: func(r *Request) Response {
+				if r.Administrative() != administrative {
+					t.Errorf("%T: the request has the wrong budget", authorizer)
+				}
+				return okMetadata(r)
+			}}},
+		})
+		roundTrip[*kmsg.MetadataResponse](dialRaw(t, addr), metadataRequest())
+	}
 }

@@ -69,17 +69,14 @@ func (n *Node) httpPrincipal(r *http.Request, ip net.IP) (security.Principal, er
 	case <-r.Context().Done():
 		return security.Anonymous, r.Context().Err()
 	}
-	image, _ := n.credentials(r.Context())
-	identity, err := authn.VerifyPassword(image, user, password)
+	identity, err := authn.VerifyPassword(n.credentials(), user, password)
 	if err != nil {
 		ledger.Record(n.logger, ledger.Entry{
 			Reason: ledger.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + ip.String(),
 			Info: ledger.AuthenticationInfo{Host: ip.String(), Listener: config.HTTPListener, Mechanism: "Basic"},
 		})
-		select {
-		case <-time.After(n.config.Duration("connection.failed.authentication.delay.ms")):
-		case <-r.Context().Done():
-		}
+		// Not cut short if the client disconnects, and capped because other clients wait for the lock.
+		<-time.After(min(n.config.Duration("connection.failed.authentication.delay.ms"), time.Second))
 	}
 	return identity.Principal, err
 }

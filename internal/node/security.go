@@ -106,7 +106,7 @@ func (n *Node) loadSecurity() error {
 		}
 		o.ClusterID, o.Metadata = n.plan.ClusterID, n.credentials
 		o.Env = authn.Env{ReadFile: n.readCredentialFile, Dial: n.opts.Dial}
-		l, err := authn.NewListener(o, config.Layers{Static: n.config})
+		l, err := authn.NewListener(o, n.config)
 		if err != nil {
 			return err
 		}
@@ -181,11 +181,11 @@ func (n *Node) readCredentialFile(name string) ([]byte, error) {
 
 // credentials returns the metadata with which listeners authenticate. Until the node has caught up, it has no users:
 // stale metadata could contain a deleted one. Broker listeners authenticate only after that.
-func (n *Node) credentials(context.Context) (*metadata.Image, error) {
+func (n *Node) credentials() *metadata.Image {
 	if image := n.acls.newest(); image != nil {
-		return image, nil
+		return image
 	}
-	return metadata.EmptyImage(), nil
+	return metadata.EmptyImage()
 }
 
 // dialer returns the dialer for connections to a listener of other nodes.

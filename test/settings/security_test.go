@@ -122,6 +122,21 @@ func TestUnusableDynamicSecuritySettingIsRejected(t *testing.T) {
 	})
 }
 
+func TestDynamicSecuritySettingResolvesConfigProviders(t *testing.T) {
+	providers := "config.providers=env " +
+		"config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider"
+	withCluster(t, withPlain+providers, 1, func(c *cluster) {
+		const setting = secure + "plain.sasl.jaas.config=" + plainModule + `user_bob="${env:%s}";`
+		if err := c.alter(kmsg.ConfigResourceTypeBroker, "1", fmt.Sprintf(setting, "UNSET")); err == nil {
+			c.t.Error("a reference that cannot be resolved was accepted")
+		}
+		c.must(c.alter(kmsg.ConfigResourceTypeBroker, "1", fmt.Sprintf(setting, "RACK")))
+		if !logsIn("bob", password("bob", "east"))(c) {
+			c.t.Error("the password from the environment is not in use")
+		}
+	})
+}
+
 func TestFollowerWithWrongCredentialsExplainsItself(t *testing.T) {
 	wrong := spaced("2:sasl.jaas.config=" + plainModule + "username=alice password=wrong user_alice=a;")
 	withCluster(t, withPlain+internal+"sasl.mechanism.inter.broker.protocol=PLAIN "+wrong, 2, func(c *cluster) {

@@ -161,12 +161,30 @@ func parsePKCS12(data []byte, password string, withKeys bool) (s store, err erro
 	// One file may serve as both key store and trust store.
 	key, first, others, chainErr := pkcs12.DecodeChain(data, password)
 	if err = cmp.Or(err, chainErr); chainErr == nil {
+		if !withKeys {
+			others = trustedEntries(data, password, first, others)
+		}
 		return store{[]any{key}, append([]*x509.Certificate{first}, others...)}, nil
 	}
 	if !errors.Is(err, pkcs12.ErrIncorrectPassword) {
 		err = fmt.Errorf("it is not a usable JKS or PKCS12 file: %w", err)
 	}
 	return store{}, err
+}
+
+// trustedEntries removes the issuers of leaf from the other certificates of a PKCS12 key store: Java trusts a CA only if
+// it is an entry of its own. The library does not report which are, but keytool writes them last.
+func trustedEntries(data []byte, password string, leaf *x509.Certificate, others []*x509.Certificate) []*x509.Certificate {
+	const javaTrustAttribute = "2.16.840.1.113894.746875.1.1"
+	_, err := pkcs12.ToPEM(data, password) //nolint:staticcheck // only its error is used, which names the attribute
+	if err == nil || !strings.Contains(err.Error(), javaTrustAttribute) {
+		return nil
+	}
+	for c := leaf; len(others) > 1 && !bytes.Equal(c.RawIssuer, c.RawSubject) &&
+		bytes.Equal(c.RawIssuer, others[0].RawSubject); {
+		c, others = others[0], others[1:]
+	}
+	return others
 }
 
 // pemBlock also matches blocks without line breaks, as they result from continued lines in a properties file.

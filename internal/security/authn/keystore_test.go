@@ -123,6 +123,22 @@ func TestChainIsOrderedFromTheKey(t *testing.T) {
 	}
 }
 
+func TestKeyStoreAsTrustStoreDoesNotTrustItsIssuers(t *testing.T) {
+	ca := pki.NewCA("ca")
+	leaf := ca.Issue("leaf")
+	file, err := pkcs12.Modern.Encode(leaf.Key, leaf.Certificate, []*x509.Certificate{ca.Certificate}, "p")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if s, err := parsePKCS12(file, "p", false); err != nil || len(s.certificates) != 1 {
+		t.Errorf("%d certificates are trusted, %v", len(s.certificates), err)
+	}
+	// This file has the key's certificate and a trusted entry.
+	if s, err := parsePKCS12([]byte(fixture(t, "keytool.p12")), "store-secret", false); len(s.certificates) != 2 {
+		t.Errorf("%d certificates of keytool's file are trusted, %v", len(s.certificates), err)
+	}
+}
+
 func TestHostNameFallsBackToTheCommonName(t *testing.T) {
 	ca := pki.NewCA("ca")
 	for _, c := range []struct {
@@ -185,7 +201,7 @@ func TestListenersStoreFileOverridesGlobalInlineStore(t *testing.T) {
 	l, err := NewListener(ListenerOptions{
 		Name: "L", Protocol: config.SSL, Accept: true,
 		Env: Env{ReadFile: func(string) ([]byte, error) { return own.PEM(), nil }},
-	}, config.Layers{Static: static})
+	}, static)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,8 +26,8 @@ type ListenerOptions struct {
 	Mechanism string
 	// Controller is set for the listeners in controller.listener.names.
 	Controller bool
-	// Metadata returns the image with the SCRAM credentials and delegation tokens. It may wait for one.
-	Metadata  func(context.Context) (*metadata.Image, error)
+	// Metadata returns the image with the SCRAM credentials and delegation tokens.
+	Metadata  func() *metadata.Image
 	ClusterID string
 	Env       Env
 }
@@ -54,11 +54,11 @@ type loaded struct {
 	dynamic map[string]string
 }
 
-// NewListener loads the configuration of a listener. It contacts no server.
-func NewListener(o ListenerOptions, settings config.Layers) (*Listener, error) {
+// NewListener loads the static configuration of a listener. It contacts no server.
+func NewListener(o ListenerOptions, static *config.Broker) (*Listener, error) {
 	o.Env = o.Env.withDefaults()
 	l := &Listener{o: o}
-	first, err := l.load(settings, &loaded{})
+	first, err := l.load(config.Layers{Static: static}, &loaded{})
 	if err != nil {
 		return nil, fmt.Errorf("listener %s: %w", o.Name, err)
 	}
@@ -78,17 +78,10 @@ func (l *Listener) Client() *Client { return l.current.Load().client }
 // Warnings describe the parts of the current settings that have no effect or are unsafe.
 func (l *Listener) Warnings() []string { return l.current.Load().warnings }
 
-// dynamicSettings returns the dynamic settings with this listener's prefix.
-func (l *Listener) dynamicSettings(settings config.Layers) map[string]string {
-	own := maps.Clone(settings.Broker)
-	maps.DeleteFunc(own, func(name, _ string) bool { return config.ListenerOf(name) != l.o.Name })
-	return own
-}
-
-// load builds a configuration. previous is the one in use, or empty.
+// load builds a configuration from the result of Layers.ForListener. previous is the one in use, or empty.
 func (l *Listener) load(settings config.Layers, previous *loaded) (next *loaded, err error) {
 	ld, v := newLoader(l.o.Env), settings.Listener(l.o.Name, "")
-	next = &loaded{files: ld.files, dynamic: l.dynamicSettings(settings)}
+	next = &loaded{files: ld.files, dynamic: settings.Broker}
 	if l.o.Protocol.TLS() {
 		if next.tls, err = ld.tls(v); err != nil {
 			return nil, err
@@ -216,8 +209,9 @@ func (l *Listener) loadClient(ld *loader, settings config.Layers, next *loaded) 
 // Check returns the error with which Reload would reject settings, if they differ from those in use.
 func (l *Listener) Check(settings config.Layers) error {
 	current := l.current.Load()
-	if maps.Equal(current.dynamic, l.dynamicSettings(settings)) {
-		return nil
+	settings, err := settings.ForListener(l.o.Name)
+	if err != nil || maps.Equal(current.dynamic, settings.Broker) {
+		return err
 	}
 	next, err := l.load(settings, current)
 	if err != nil {
@@ -233,7 +227,10 @@ func (l *Listener) Reload(settings config.Layers) (replaced bool, err error) {
 	l.reloading.Lock()
 	defer l.reloading.Unlock()
 	current := l.current.Load()
-	changed := !maps.Equal(current.dynamic, l.dynamicSettings(settings))
+	if settings, err = settings.ForListener(l.o.Name); err != nil {
+		return false, err
+	}
+	changed := !maps.Equal(current.dynamic, settings.Broker)
 	for name, content := range current.files {
 		now, err := l.o.Env.ReadFile(name)
 		changed = changed || err != nil || !bytes.Equal(now, content)

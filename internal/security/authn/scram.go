@@ -67,7 +67,7 @@ func (h scramHash) credential(user string, salted, salt []byte, iterations int32
 // scram is the server side of a SCRAM mechanism, for users and delegation tokens in the metadata log.
 type scram struct {
 	scramHash
-	metadata    func(context.Context) (*metadata.Image, error)
+	metadata    func() *metadata.Image
 	clusterID   string // derives salts that are the same on every node
 	tokenSecret string // delegation.token.secret.key
 	// On a controller listener, this node's own user name and password are accepted too. Controllers must authenticate
@@ -91,11 +91,8 @@ type scramAccount struct {
 }
 
 // lookup returns an account also for an unknown name, so that a client cannot tell it from a wrong password.
-func (s *scram) lookup(ctx context.Context, name string, token bool) (scramAccount, error) {
-	image, err := s.metadata(ctx)
-	if err != nil {
-		return scramAccount{}, err
-	}
+func (s *scram) lookup(name string, token bool) scramAccount {
+	image := s.metadata()
 	account := scramAccount{user: name, salt: s.sign([]byte(s.clusterID), name)[:24], iterations: defaultIterations}
 	if token {
 		t, ok := image.DelegationTokens().Get(name)
@@ -106,7 +103,7 @@ func (s *scram) lookup(ctx context.Context, name string, token bool) (scramAccou
 			account.expires = time.UnixMilli(t.ExpirationTimestamp)
 			s.accept(&account, base64.StdEncoding.EncodeToString(t.HMAC(s.tokenSecret)))
 		}
-		return account, nil
+		return account
 	}
 	if stored, ok := image.ScramCredentials().Get(metadata.ScramKey{User: name, Mechanism: s.id}); ok {
 		account.salt, account.iterations = stored.Salt, stored.Iterations
@@ -115,7 +112,7 @@ func (s *scram) lookup(ctx context.Context, name string, token bool) (scramAccou
 	if name == s.ownUser && s.ownPassword != "" {
 		s.accept(&account, s.ownPassword)
 	}
-	return account, nil
+	return account
 }
 
 // accept adds a password to an account. The keys are cached, because anyone can request their slow derivation.
@@ -187,7 +184,7 @@ func parseClientFirst(message string) (first clientFirst, err error) {
 const maxScramMessage = 4 << 10
 
 func (s *scram) begin(net.IP) step {
-	return func(ctx context.Context, message []byte) (outcome, error) {
+	return func(_ context.Context, message []byte) (outcome, error) {
 		if len(message) > maxScramMessage {
 			return outcome{}, errors.New("the first SCRAM message is too long")
 		}
@@ -198,10 +195,7 @@ func (s *scram) begin(net.IP) step {
 		if err != nil {
 			return outcome{}, err
 		}
-		account, err := s.lookup(ctx, first.user, first.token)
-		if err != nil {
-			return outcome{}, err
-		}
+		account := s.lookup(first.user, first.token)
 		nonce := first.nonce + rand.Text()
 		challenge := fmt.Sprintf("r=%s,s=%s,i=%d", nonce, base64.StdEncoding.EncodeToString(account.salt),
 			account.iterations)

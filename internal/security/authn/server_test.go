@@ -72,14 +72,14 @@ func newServer(t testing.TB, controller bool, settings ...string) *Server {
 	files := map[string][]byte{"keytab": testKeys.File(), "jwks": pki.JWKS(signer)}
 	l, err := NewListener(ListenerOptions{
 		Name: "L", Protocol: config.SASLPlaintext, Accept: true, Controller: controller,
-		Metadata: func(context.Context) (*metadata.Image, error) { return image, nil },
+		Metadata: func() *metadata.Image { return image },
 		Env: Env{Getenv: func(string) string { return "" }, ReadFile: func(name string) ([]byte, error) {
 			if files[name] == nil {
 				return nil, fs.ErrNotExist
 			}
 			return files[name], nil
 		}},
-	}, config.Layers{Static: static})
+	}, static)
 	if err != nil {
 		t.Fatal(err)
 	}
