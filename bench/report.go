@@ -147,6 +147,7 @@ func (r *report) markdown(w io.Writer) {
 	for _, section := range []string{
 		sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess,
 		sectionReplicated, sectionPauses, sectionCluster, sectionGroups, sectionQuota,
+		sectionTierRead, sectionTierUpload, sectionTierReplica, sectionTierStart,
 	} {
 		var rows []rowReport
 		var columns []figure

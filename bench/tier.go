@@ -27,15 +27,20 @@ import (
 	"github.com/stelelog/stele/test/s3server"
 )
 
-const sectionTier = "Tiered storage: brokers, clients and the S3 server (versitygw) share all cores"
+const (
+	sectionTierRead    = "Tiered storage, cold reads: the broker, its clients and the S3 server (versitygw) share all cores"
+	sectionTierUpload  = "Tiered storage, end-to-end latency"
+	sectionTierReplica = "Tiered storage, reassignment"
+	sectionTierStart   = "Tiered storage, startup and memory"
+)
 
 var tierRows = []row{
-	{name: "tiered: cold sequential read from S3", section: sectionTier, measure: (*bench).tierReadS3},
-	{name: "tiered: cold sequential read from a directory", section: sectionTier, measure: (*bench).tierReadDirectory},
-	{name: "tiered: latency at 20 MB/s during uploads to S3", section: sectionTier, measure: (*bench).tierLatency},
-	{name: "tiered: memory of 200 cold consumers", section: sectionTier, measure: (*bench).tierCrowd},
-	{name: "tiered: a new replica joins the ISR", section: sectionTier, measure: (*bench).tierReplica},
-	{name: "tiered: start with 1,000,000 remote segments", section: sectionTier, measure: (*bench).tierStart},
+	{name: "tiered: sequential read from S3", section: sectionTierRead, measure: (*bench).tierReadS3},
+	{name: "tiered: sequential read from a directory", section: sectionTierRead, measure: (*bench).tierReadDirectory},
+	{name: "tiered: latency at 20 MB/s during uploads to S3", section: sectionTierUpload, measure: (*bench).tierLatency},
+	{name: "tiered: memory of 200 cold consumers", section: sectionTierRead, measure: (*bench).tierCrowd},
+	{name: "tiered: a new replica joins the ISR", section: sectionTierReplica, measure: (*bench).tierReplica},
+	{name: "tiered: start with 1,000,000 remote segments", section: sectionTierStart, measure: (*bench).tierStart},
 }
 
 var (
@@ -259,10 +264,8 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 			return err
 		}
 		// A restart discards the memory of the producer's load, which the consumers could otherwise reuse.
-		if _, err := b.killAndStart(s); err != nil {
-			return err
-		}
-		before, err := probe.RSS(s.pid())
+		s.kill()
+		before, _, err := b.restarted(s, "first")
 		if err = cmp.Or(err, probe.ResetPeak(s.pid())); err != nil {
 			return err
 		}
@@ -279,16 +282,6 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 	})
 	samples := []sample{{"stele": values}}
 	return []figure{makeFigure("added", "added RSS, MB", samples).steleAtMost(200), makeFigure("rate", "MB/s", samples)}, err
-}
-
-// killAndStart kills a node, and returns the time from its start to the first acknowledged write.
-func (b *bench) killAndStart(s server) (time.Duration, error) {
-	s.kill()
-	began := time.Now()
-	if err := s.exec(); err != nil {
-		return 0, err
-	}
-	return b.firstAck(s, "first", began)
 }
 
 // fetchRange reads the offsets [from, to) of partition 0 on a connection of its own, and adds their size to bytes.

@@ -118,7 +118,8 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 	if out, err := exec.Command(b.stele, "tier", "restore", "synthetic", "-b", s.addr()).CombinedOutput(); err != nil {
 		return 0, 0, fmt.Errorf("restore: %w: %s", err, out)
 	}
-	if took, err = b.killAndStart(s); err != nil {
+	s.kill()
+	if _, took, err = b.restarted(s, "first"); err != nil {
 		return 0, 0, err
 	}
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.addr()))

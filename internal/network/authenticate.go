@@ -29,6 +29,9 @@ const (
 	keySaslAuthenticate = int16(kmsg.SASLAuthenticate)
 	// maxHandshakeRequest limits ApiVersions and SaslHandshake before authentication, in bytes.
 	maxHandshakeRequest = 4 << 10
+	// maxRenewalMessage limits a SASL message during re-authentication, which no memory budget covers, in bytes. The
+	// largest OAuth token and the largest ticket of Active Directory fit.
+	maxRenewalMessage = 72 << 10
 )
 
 var (
@@ -60,6 +63,15 @@ func saslHandlers() []Handler {
 func (c *conn) authenticate() error {
 	if c.ln.security == nil {
 		return nil
+	}
+	// The static settings may contain a password or a CA that dynamic ones have replaced.
+	if c.ln.configured != nil {
+		select {
+		case <-c.ln.configured:
+		case <-c.handling.Done():
+			c.pending.release()
+			return context.Cause(c.handling)
+		}
 	}
 	server := c.ln.security.Server()
 	c.socket = &socket{Conn: c.nc, meter: c.pending.charge}
@@ -264,7 +276,9 @@ func (c *conn) saslStep(
 	ctx context.Context, exchange *authn.Exchange, mechanism string, bare bool, limit int,
 ) (done bool, err error) {
 	renewing := !c.identity.Expires.IsZero()
-	if !renewing {
+	if renewing {
+		limit = min(limit, maxRenewalMessage)
+	} else {
 		c.mechanism = mechanism
 	}
 	r, message, err := c.readSASLMessage(bare, limit)

@@ -270,6 +270,7 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. Stele does not advertise u
 | ` + "`.index .timeindex .txnindex .snapshot`" + `, checkpoints | Kafka 4.4's | the same |
 | ` + "`__consumer_offsets`" + ` | Kafka 4.4's records | the same |
 | ` + "`__cluster_metadata`" + ` and its snapshots | Kafka 4.0 to 4.4 | Kafka 4.4's records |
+| [remote tier](../design/tiered-storage.md) | only Stele's, not that of a Kafka plug-in | Stele's format 1 |
 `)
 	b.WriteString("\n## Accepted differences\n\n`test/differential` sends the same valid, unusual and malformed requests to Apache Kafka 4.4.0 and to Stele, and compares the responses field by field. Only the differences below are accepted. A run also fails if a listed difference no longer occurs, unless it is marked rare.\n\n| | difference | why |\n| --- | --- | --- |\n")
 	for _, d := range differential.Accepted {

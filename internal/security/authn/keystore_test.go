@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"software.sslmate.com/src/go-pkcs12"
+
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/test/pki"
 )
@@ -121,6 +123,22 @@ func TestChainIsOrderedFromTheKey(t *testing.T) {
 	}
 }
 
+func TestKeyStoreAsTrustStoreDoesNotTrustItsIssuers(t *testing.T) {
+	ca := pki.NewCA("ca")
+	leaf := ca.Issue("leaf")
+	file, err := pkcs12.Modern.Encode(leaf.Key, leaf.Certificate, []*x509.Certificate{ca.Certificate}, "p")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if s, err := parsePKCS12(file, "p", false); err != nil || len(s.certificates) != 1 {
+		t.Errorf("%d certificates are trusted, %v", len(s.certificates), err)
+	}
+	// This file has the key's certificate and a trusted entry.
+	if s, err := parsePKCS12([]byte(fixture(t, "keytool.p12")), "store-secret", false); len(s.certificates) != 2 {
+		t.Errorf("%d certificates of keytool's file are trusted, %v", len(s.certificates), err)
+	}
+}
+
 func TestHostNameFallsBackToTheCommonName(t *testing.T) {
 	ca := pki.NewCA("ca")
 	for _, c := range []struct {
@@ -152,5 +170,42 @@ func TestTruncatedStoreIsAnError(t *testing.T) {
 				t.Fatalf("%d bytes of %s were loaded", n, name)
 			}
 		}
+	}
+}
+
+// Since Java 18, cacerts is a PKCS12 file without a password, and Java ignores the customary "changeit".
+func TestPasswordlessTrustStoreIgnoresThePassword(t *testing.T) {
+	file, err := pkcs12.Passwordless.EncodeTrustStore([]*x509.Certificate{pki.NewCA("ca").Certificate}, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := newLoader(Env{ReadFile: func(string) ([]byte, error) { return file, nil }})
+	trusted, err := l.trusted(values(t, "ssl.truststore.location=cacerts", "ssl.truststore.password=changeit"))
+	if len(trusted) != 1 {
+		t.Errorf("%d certificates: %v", len(trusted), err)
+	}
+}
+
+// A listener that is restricted to its own CA must not trust the CAs of the other listeners instead.
+func TestListenersStoreFileOverridesGlobalInlineStore(t *testing.T) {
+	global, own := pki.NewCA("global"), pki.NewCA("own")
+	static, _, err := config.Parse(config.Sources{Set: []string{
+		"ssl.keystore.type=PEM", "ssl.keystore.key=" + string(global.KeyPEM()),
+		"ssl.keystore.certificate.chain=" + string(global.CertificatePEM()), "listener.name.l.ssl.keystore.location=own",
+		"ssl.truststore.type=PEM", "ssl.truststore.certificates=" + string(global.CertificatePEM()),
+		"listener.name.l.ssl.truststore.location=own",
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := NewListener(ListenerOptions{
+		Name: "L", Protocol: config.SSL, Accept: true,
+		Env: Env{ReadFile: func(string) ([]byte, error) { return own.PEM(), nil }},
+	}, static)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m := l.current.Load().tls; !m.trusted[0].Equal(own.Certificate) || !m.pairs[0].Leaf.Equal(own.Certificate) {
+		t.Errorf("the listener trusts %s and is %s", m.trusted[0].Subject, m.pairs[0].Leaf.Subject)
 	}
 }
