@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	sectionTierRead    = "Tiered storage, cold reads: the broker, its clients and the S3 server (versitygw) share all cores"
+	sectionTierRead    = "Tiered storage, cold reads: broker, clients and S3 server (versitygw) share all cores"
 	sectionTierUpload  = "Tiered storage, end-to-end latency"
 	sectionTierReplica = "Tiered storage, reassignment"
 	sectionTierStart   = "Tiered storage, startup and memory"
@@ -37,7 +37,8 @@ const (
 var tierRows = []row{
 	{name: "tiered: sequential read from S3", section: sectionTierRead, measure: (*bench).tierReadS3},
 	{name: "tiered: sequential read from a directory", section: sectionTierRead, measure: (*bench).tierReadDirectory},
-	{name: "tiered: latency at 20 MB/s during uploads to S3", section: sectionTierUpload, measure: (*bench).tierLatency},
+	{name: "tiered: latency at 20 MB/s during uploads to S3", section: sectionTierUpload,
+		measure: (*bench).tierLatency},
 	{name: "tiered: memory of 200 cold consumers", section: sectionTierRead, measure: (*bench).tierCrowd},
 	{name: "tiered: a new replica joins the ISR", section: sectionTierReplica, measure: (*bench).tierReplica},
 	{name: "tiered: start with 1,000,000 remote segments", section: sectionTierStart, measure: (*bench).tierStart},
@@ -72,7 +73,8 @@ func (b *bench) onS3(measure func(*stele, *s3server.Server) error, settings ...s
 		return err
 	}
 	defer store.Stop()
-	s := b.newStele(store.Settings("bench"), []string{"remote.log.storage.s3.endpoint=" + store.Direct}, tierSoon, settings)
+	s := b.newStele(store.Settings("bench"), []string{"remote.log.storage.s3.endpoint=" + store.Direct}, tierSoon,
+		settings)
 	stop, err := b.launch(s)
 	if err != nil {
 		return err
@@ -217,7 +219,10 @@ func (b *bench) tierReadDirectory(_ []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 	}
-	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) { return readOnce(s, "cold") })
+	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64,
+		error) {
+		return readOnce(s, "cold")
+	})
 	return []figure{makeFigure("rate", "MB/s", samples).atLeast(1), makeFigure("cpu", "broker CPU s/GB", samples)}, err
 }
 
@@ -264,8 +269,10 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 			return err
 		}
 		// A restart discards the memory of the producer's load, which the consumers could otherwise reuse.
-		s.kill()
-		before, _, err := b.restarted(s, "first")
+		if _, err := b.killAndStart(s); err != nil {
+			return err
+		}
+		before, err := probe.RSS(s.pid())
 		if err = cmp.Or(err, probe.ResetPeak(s.pid())); err != nil {
 			return err
 		}
@@ -273,15 +280,30 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 		var bytes atomic.Int64
 		began := time.Now()
 		for i := range int64(coldConsumers) {
-			consumers.Go(func() error { return fetchRange(s, "cold", end*i/coldConsumers, end*(i+1)/coldConsumers, &bytes) })
+			consumers.Go(func() error {
+				return fetchRange(s, "cold", end*i/coldConsumers, end*(i+1)/coldConsumers,
+					&bytes)
+			})
 		}
 		err = consumers.Wait()
 		peak, peakErr := probe.PeakRSS(s.pid())
-		values["added"], values["rate"] = float64(peak-before)/mega, float64(bytes.Load())/mega/time.Since(began).Seconds()
+		values["added"], values["rate"] = float64(peak-before)/mega,
+			float64(bytes.Load())/mega/time.Since(began).Seconds()
 		return errors.Join(err, peakErr)
 	})
 	samples := []sample{{"stele": values}}
-	return []figure{makeFigure("added", "added RSS, MB", samples).steleAtMost(200), makeFigure("rate", "MB/s", samples)}, err
+	return []figure{makeFigure("added", "added RSS, MB", samples).steleAtMost(200),
+		makeFigure("rate", "MB/s", samples)}, err
+}
+
+// killAndStart returns the time from a restart to the first acknowledged write. It does not let the memory settle.
+func (b *bench) killAndStart(s server) (time.Duration, error) {
+	s.kill()
+	began := time.Now()
+	if err := s.exec(); err != nil {
+		return 0, err
+	}
+	return b.firstAck(s, "first", began)
 }
 
 // fetchRange reads the offsets [from, to) of partition 0 on a connection of its own, and adds their size to bytes.
@@ -302,7 +324,8 @@ func fetchRange(s server, topic string, from, to int64, bytes *atomic.Int64) err
 			return err
 		}
 		fetched := resp.(*kmsg.FetchResponse).Topics[0].Partitions[0]
-		if err := kerr.ErrorForCode(fetched.ErrorCode); err != nil && !kerr.IsRetriable(err) || time.Now().After(deadline) {
+		if err := kerr.ErrorForCode(fetched.ErrorCode); err != nil && !kerr.IsRetriable(err) ||
+			time.Now().After(deadline) {
 			return fmt.Errorf("fetch at %d did not succeed: error code %d", from, fetched.ErrorCode)
 		}
 		var batch kmsg.RecordBatch

@@ -57,7 +57,8 @@ func (b *bench) tierReplica(_ []server, _ *row) ([]figure, error) {
 		}
 		for _, topic := range []string{"tiered", "untiered"} {
 			began := time.Now()
-			if _, err := admin.AlterPartitionAssignments(b.ctx, kadm.AlterPartitionAssignmentsReq{topic: {0: {1, 2}}}); err != nil {
+			if _, err := admin.AlterPartitionAssignments(b.ctx,
+				kadm.AlterPartitionAssignmentsReq{topic: {0: {1, 2}}}); err != nil {
 				return err
 			}
 			if err := b.until("the new replica", func() (bool, error) {
@@ -78,11 +79,11 @@ func (b *bench) tierReplica(_ []server, _ *row) ([]figure, error) {
 	}, err
 }
 
-// The synthetic remote logs have six pages each, and nearly the largest number of entries that a manifest holds.
+// The synthetic remote logs have 14 pages each, and nearly the largest number of entries that a manifest holds.
 const (
 	syntheticPartitions = 1000
 	syntheticSegments   = 1000
-	syntheticPage       = 128
+	syntheticPage       = 64
 )
 
 // tierStart restores synthetic remote logs, and then measures a restart. The memory is compared with that of the same
@@ -118,8 +119,7 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 	if out, err := exec.Command(b.stele, "tier", "restore", "synthetic", "-b", s.addr()).CombinedOutput(); err != nil {
 		return 0, 0, fmt.Errorf("restore: %w: %s", err, out)
 	}
-	s.kill()
-	if _, took, err = b.restarted(s, "first"); err != nil {
+	if took, err = b.killAndStart(s); err != nil {
 		return 0, 0, err
 	}
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.addr()))

@@ -168,7 +168,8 @@ func (r *Restore) createTopics(ctx context.Context) error {
 	return nil
 }
 
-// awaitLeaders waits until every partition has a leader. A restored one responds only after it has claimed its manifest.
+// awaitLeaders waits until every partition has a leader. A restored one responds only after it has claimed its
+// manifest.
 func (r *Restore) awaitLeaders(ctx context.Context) error {
 	var names []string
 	for _, t := range r.Topics {

@@ -106,7 +106,8 @@ type RestoredPartition struct {
 // have the bucket's cluster ID.
 func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o RestoreOptions) (*Restore, error) {
 	r := &Restore{
-		ClusterID: bucket.ClusterID, Topics: []*RestoredTopic{}, Warnings: []string{}, client: client, bucket: bucket, o: o,
+		ClusterID: bucket.ClusterID, Topics: []*RestoredTopic{}, Warnings: []string{}, client: client, bucket: bucket,
+		o: o,
 	}
 	current, err := r.clusterIncarnation(ctx)
 	if err != nil {
@@ -182,7 +183,8 @@ func (r *Restore) clusterIncarnation(ctx context.Context) (incarnation int64, er
 		return 0, err
 	}
 	if status.clusterID != r.ClusterID {
-		return 0, fmt.Errorf("the cluster has the ID %s: format its nodes with cluster.id=%s", status.clusterID, r.ClusterID)
+		return 0, fmt.Errorf("the cluster has the ID %s: format its nodes with cluster.id=%s", status.clusterID,
+			r.ClusterID)
 	}
 	for _, b := range status.Brokers {
 		if !b.Enabled {
@@ -211,7 +213,8 @@ func (r *Restore) chooseSnapshot(ctx context.Context, definitions []tier.TopicDe
 	for _, s := range all {
 		suitable := s.Incarnation < r.Incarnation &&
 			slices.ContainsFunc(s.Topics, func(t tier.TopicDefinition) bool { return wanted[t.ID] })
-		if names = append(names, s.Name); r.snapshot == nil && (s.Name == r.o.Snapshot || r.o.Snapshot == "" && suitable) {
+		if names = append(names, s.Name); r.snapshot == nil &&
+			(s.Name == r.o.Snapshot || r.o.Snapshot == "" && suitable) {
 			r.snapshot, r.Snapshot, r.SnapshotTime = s, s.Name, s.Time
 		}
 	}
@@ -222,7 +225,8 @@ func (r *Restore) chooseSnapshot(ctx context.Context, definitions []tier.TopicDe
 		r.snapshot = &tier.Snapshot{}
 		r.Warnings = append(r.Warnings, "no cluster snapshot has these topics, so only their records and settings are restored")
 	case len(r.o.Topics) > 0:
-		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Incarnation: r.snapshot.Incarnation, Topics: r.snapshot.Topics}
+		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Incarnation: r.snapshot.Incarnation,
+			Topics: r.snapshot.Topics}
 	case r.o.WithoutACLs:
 		r.snapshot.ACLs = nil
 	}

@@ -38,8 +38,8 @@ type TierBroker struct {
 	wire.TierBroker
 }
 
-// DescribeTier asks every broker about the tiered partitions that it leads, of the given topics or of all. It fails only
-// if no broker responds.
+// DescribeTier asks every broker about the tiered partitions that it leads, of the given topics or of all. It fails
+// only if no broker responds.
 func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (TierStatus, error) {
 	status := TierStatus{Brokers: []TierBroker{}, Partitions: []wire.TierPartition{}}
 	resp, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
@@ -143,7 +143,8 @@ func StoreSettings(ctx context.Context, client *kgo.Client) (clusterID string, s
 	for _, resource := range resources {
 		err = cmp.Or(err, resource.Err)
 		for _, c := range resource.Configs {
-			if c.MaybeValue() != "" && (c.Key == "remote.log.storage.url" || strings.HasPrefix(c.Key, "remote.log.storage.s3.")) {
+			if c.MaybeValue() != "" && (c.Key == "remote.log.storage.url" ||
+				strings.HasPrefix(c.Key, "remote.log.storage.s3.")) {
 				settings = append(settings, c.Key+"="+c.MaybeValue())
 			}
 		}

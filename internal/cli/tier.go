@@ -285,7 +285,8 @@ func (e *env) verifyPartitions(
 			defer partitions.Add(1)
 			id := kafka.TopicIDPartition{TopicID: all[i].TopicID, Partition: all[i].Partition}
 			all[i].Verification, err = bucket.Verify(ctx, id, data, func(size int64) {
-				progress("verified %d of %d partitions, %s", partitions.Load(), len(all), display.Bytes(bytes.Add(size)))
+				progress("verified %d of %d partitions, %s", partitions.Load(), len(all),
+					display.Bytes(bytes.Add(size)))
 			})
 			return err
 		})

@@ -117,7 +117,8 @@ func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
 	if dryRun {
 		e.printLine("dry run: nothing was changed")
 	} else {
-		e.printLine("restored cluster %s as incarnation %d; earlier incarnations are fenced", r.ClusterID, r.Incarnation)
+		e.printLine("restored cluster %s as incarnation %d; earlier incarnations are fenced", r.ClusterID,
+			r.Incarnation)
 	}
 	return nil
 }

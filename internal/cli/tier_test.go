@@ -171,7 +171,8 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 	n.expect("tier verify orders", 0)
 	n.expect("tier verify orders --data", 1, "offsets 1 to 1", "checksum")
 	n.must(errors.Join(os.Remove(segments[2]), os.Truncate(segments[3], 10)))
-	n.expect(offline+" --cluster-id tiered", 1, "offsets 2 to 2", filepath.Base(segments[2]), "has 10 bytes", "2 problems")
+	n.expect(offline+" --cluster-id tiered", 1, "offsets 2 to 2", filepath.Base(segments[2]), "has 10 bytes",
+		"2 problems")
 }
 
 func TestR21_restore_of_a_secured_cluster(t *testing.T) {
@@ -211,7 +212,8 @@ func TestR21_restore_of_a_secured_cluster(t *testing.T) {
 		t.Errorf("a new record has offset %d and producer ID %d", r.Offset, r.ProducerID)
 	}
 	alice := n.client(kgo.SASL(scram.Auth{User: "alice", Pass: "wonder"}.AsSha256Mechanism()))
-	if ends, err := kadm.NewClient(alice).ListEndOffsets(t.Context(), "orders"); err != nil || ends["orders"][0].Offset != 6 {
+	if ends, err := kadm.NewClient(alice).ListEndOffsets(t.Context(), "orders"); err != nil ||
+		ends["orders"][0].Offset != 6 {
 		t.Errorf("the restored user sees %+v: %v", ends, err)
 	}
 
@@ -254,7 +256,8 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 	n.expect("tier restore missing", 1, "no tiered topic missing")
 	n.expect("tier restore orders", 0, "may lack its records from offset 2 on")
 	n.expect("topic describe other", 1)
-	if out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0); out != "c\n" {
+	if out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k",
+		0); out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
 	}
 	n.expect("tier restore other", 0, "incarnation 1")

@@ -36,7 +36,8 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 		if err := o.checkStoredCredential(rec); err != nil {
 			return failed(err)
 		}
-		if _, exists := o.img.ScramCredentials().Get(metadata.ScramKey{User: rec.Name, Mechanism: rec.Mechanism}); !exists {
+		if _, exists := o.img.ScramCredentials().Get(metadata.ScramKey{User: rec.Name,
+			Mechanism: rec.Mechanism}); !exists {
 			o.add(rec)
 			reply.Users = append(reply.Users, rec.Name)
 		}

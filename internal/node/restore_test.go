@@ -26,7 +26,8 @@ func TestInvalidRestoreRequestsAreRejected(t *testing.T) {
 		return resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode
 	}
 	identity := func(name string, id byte, epoch int32) string {
-		field, _ := json.Marshal(wire.Restore{Topics: map[string]wire.RestoredTopic{name: {ID: [16]byte{id}, LeaderEpoch: epoch}}})
+		field, _ := json.Marshal(wire.Restore{Topics: map[string]wire.RestoredTopic{name: {ID: [16]byte{id},
+			LeaderEpoch: epoch}}})
 		return string(field)
 	}
 	if code := send("first", identity("first", 7, 1)); code != 0 {

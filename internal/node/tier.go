@@ -78,7 +78,8 @@ func (n *Node) startSnapshots() {
 				for _, t := range g.Topics {
 					for _, p := range t.Partitions {
 						offsets = append(offsets, tier.CommittedOffset{
-							Group: g.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition, Offset: p.Offset,
+							Group: g.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition,
+							Offset:      p.Offset,
 							LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
 						})
 					}

@@ -69,7 +69,8 @@ func (a *ControllerAPI) restoreTopics(r *network.Request, field []byte) (kmsg.Re
 		if protocolError(err) == kerr.NotController {
 			return nil, err
 		}
-		resp, result.Code, result.Message = failedResponse(req, err).(*kmsg.CreateTopicsResponse), errorCode(err), err.Error()
+		resp, result.Code, result.Message = failedResponse(req, err).(*kmsg.CreateTopicsResponse), errorCode(err),
+			err.Error()
 	}
 	for i := range reply.Topics {
 		resp.Topics = append(resp.Topics, createdTopic(r, &reply.Topics[i]))
@@ -128,7 +129,8 @@ func recordRestore(r *network.Request, resp *kmsg.CreateTopicsResponse) {
 	}
 	for _, o := range requested.Lowered {
 		ledger.Record(r.Logger(), ledger.Entry{
-			Group: o.Group, Topic: o.Topic, Partition: &o.Partition, Reason: ledger.OffsetRestored, Actor: eventActor(r),
+			Group: o.Group, Topic: o.Topic, Partition: &o.Partition, Reason: ledger.OffsetRestored,
+			Actor: eventActor(r),
 			Cause: fmt.Sprintf("%s was restored only up to offset %d",
 				kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.To),
 			Info: ledger.CommitMovedBackInfo{From: o.From, To: o.To},

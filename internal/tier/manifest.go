@@ -12,8 +12,8 @@ import (
 
 const (
 	// maxEntries bounds the entries in a manifest, and so a leader's memory. Beyond it, pageEntries move to a page.
-	maxEntries  = 256
-	pageEntries = 128
+	maxEntries  = 128
+	pageEntries = 64
 	// maxPending bounds Manifest.Pending. Further objects are found by listing.
 	maxPending = 4096
 )

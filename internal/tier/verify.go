@@ -24,9 +24,9 @@ type Verification struct {
 	Problems []string `json:"problems"`
 }
 
-// Verify checks a partition's manifest, and the existence, size and trailer of each object. With data, it also downloads
-// all records and checks their checksums. It writes nothing, and is safe while a leader uploads and deletes. An error
-// means that the check could not be completed. progress is called after each object.
+// Verify checks a partition's manifest, and the existence, size and trailer of each object. With data, it also
+// downloads all records and checks their checksums. It writes nothing, and is safe while a leader uploads and deletes.
+// An error means that the check could not be completed. progress is called after each object.
 func (b Bucket) Verify(
 	ctx context.Context, p kafka.TopicIDPartition, data bool, progress func(bytes int64),
 ) (Verification, error) {
@@ -74,7 +74,8 @@ func (b Bucket) Verify(
 	}
 	for _, e := range append(entries, m.Entries...) {
 		if e.Lost() {
-			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election", e.Start, e.End-1))
+			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election", e.Start,
+				e.End-1))
 			continue
 		}
 		if err := note(e, b.verifyObject(ctx, p, e, sizes, data)); err != nil {

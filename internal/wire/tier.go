@@ -60,8 +60,8 @@ type TierPartition struct {
 	Error string `json:"error,omitempty"`
 }
 
-// Restore has the parts of a restore from the remote tier that Kafka's protocol cannot express. It requires ALTER on the
-// cluster.
+// Restore has the parts of a restore from the remote tier that Kafka's protocol cannot express. It requires ALTER on
+// the cluster.
 type Restore struct {
 	// Topics has the identity of topics in the request, by name.
 	Topics map[string]RestoredTopic `json:"topics,omitempty"`

@@ -62,8 +62,8 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 	}
 	checker := newChecker(t, c.front, history, topics...)
 	check := func(when string) { checker.check(when, false) }
-	// The first round is always an outage, during which a node restarts. The new leader of an empty partition would wait
-	// for the store.
+	// The first round is always an outage, during which a node restarts. The new leader of an empty partition would
+	// wait for the store.
 	c.awaitUploads(tieredPartitions)
 	store.Inject(s3server.Unavailable)
 	c.crash(0)
@@ -147,9 +147,11 @@ func (c *cluster) checkRestored(before map[topicPartition]*seenLog, uploaded [ti
 		t.Fatal(err)
 	}
 	for p, end := range uploaded {
-		r, err := producer.ProduceSync(ctx, &kgo.Record{Topic: tieredTopic, Partition: int32(p), Key: []byte("new")}).First()
+		r, err := producer.ProduceSync(ctx, &kgo.Record{Topic: tieredTopic, Partition: int32(p),
+			Key: []byte("new")}).First()
 		if o, _ := committed.Lookup(tieredTopic, int32(p)); err != nil || r.Offset != end || o.At <= 10 || o.At > end {
-			t.Fatalf("partition %d was uploaded up to %d; appended at %d (%v); committed %d", p, end, r.Offset, err, o.At)
+			t.Fatalf("partition %d was uploaded up to %d; appended at %d (%v); committed %d", p, end, r.Offset, err,
+				o.At)
 		}
 	}
 	for _, group := range []string{"new", "behind", "current"} {
@@ -168,11 +170,13 @@ func (c *cluster) checkRestored(before map[topicPartition]*seenLog, uploaded [ti
 				old, key := before[topicPartition{tieredTopic, r.Partition}], string(r.Key)
 				switch {
 				case r.Offset != next[r.Partition]:
-					t.Fatalf("group %s read offset %d of partition %d, want %d", group, r.Offset, r.Partition, next[r.Partition])
+					t.Fatalf("group %s read offset %d of partition %d, want %d", group, r.Offset, r.Partition,
+						next[r.Partition])
 				case r.Offset == uploaded[r.Partition]:
 					left--
 				case key != old.keys[r.Offset] || r.LeaderEpoch != old.epochs[r.Offset] || !valueFits(key, r.Value):
-					t.Fatalf("offset %d of partition %d has %s in epoch %d, and had %s in epoch %d", r.Offset, r.Partition, key,
+					t.Fatalf("offset %d of partition %d has %s in epoch %d, and had %s in epoch %d", r.Offset,
+						r.Partition, key,
 						r.LeaderEpoch, old.keys[r.Offset], old.epochs[r.Offset])
 				}
 				next[r.Partition]++

@@ -1,5 +1,5 @@
-// Package s3server runs a real S3 server, versitygw, behind a proxy that injects faults. The first use builds the server,
-// so tests that need it must have a build tag.
+// Package s3server runs a real S3 server, versitygw, behind a proxy that injects faults. The first use builds the
+// server, so tests that need it must have a build tag.
 package s3server
 
 import (
@@ -45,8 +45,8 @@ type Server struct {
 	fault   atomic.Pointer[Fault]
 }
 
-// Start starts a server with its data and log in dir, and a proxy on a free port of host. It sets the AWS credentials in
-// the environment of this process, which child processes inherit.
+// Start starts a server with its data and log in dir, and a proxy on a free port of host. It sets the AWS credentials
+// in the environment of this process, which child processes inherit.
 func Start(ctx context.Context, dir, host string) (*Server, error) {
 	script, err := reference.Script()
 	if err != nil {

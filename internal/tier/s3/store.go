@@ -125,13 +125,14 @@ func (s *Store) Put(ctx context.Context, key string, body tier.Body) error {
 	if body.Size > PartSize {
 		return s.explain(s.putParts(ctx, s.prefix+key, body))
 	}
-	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, io.NewSectionReader(body, 0, body.Size), body.Size, "", "",
+	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, io.NewSectionReader(body, 0, body.Size), body.Size, "",
+		"",
 		s.putOptions(checksumHeader, checksumText(body.CRC32C)))
 	return s.explain(err)
 }
 
-// putParts performs a multipart upload. The server verifies each part against a checksum from a first read of that part,
-// and the upload is completed only if those reads together match body.CRC32C.
+// putParts performs a multipart upload. The server verifies each part against a checksum from a first read of that
+// part, and the upload is completed only if those reads together match body.CRC32C.
 func (s *Store) putParts(ctx context.Context, key string, body tier.Body) (err error) {
 	id, err := s.client.NewMultipartUpload(ctx, s.bucket, key, s.putOptions("X-Amz-Checksum-Algorithm", "CRC32C"))
 	if err != nil {
@@ -179,7 +180,8 @@ func (s *Store) PutIf(ctx context.Context, key string, data []byte, expected tie
 		options.SetMatchETag(string(expected))
 	}
 	// A reader that cannot seek disables retries. After a lost response, a retry would conflict with the first attempt.
-	info, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, bytes.NewBuffer(data), int64(len(data)), "", "", options)
+	info, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, bytes.NewBuffer(data), int64(len(data)), "", "",
+		options)
 	switch response := minio.ToErrorResponse(err); {
 	case response.StatusCode == http.StatusPreconditionFailed, response.Code == "ConditionalRequestConflict",
 		response.Code == minio.NoSuchKey:
