@@ -281,8 +281,7 @@ func (b *bench) tierCrowd(_ []server, _ *row) ([]figure, error) {
 		began := time.Now()
 		for i := range int64(coldConsumers) {
 			consumers.Go(func() error {
-				return fetchRange(s, "cold", end*i/coldConsumers, end*(i+1)/coldConsumers,
-					&bytes)
+				return fetchRange(s, "cold", end*i/coldConsumers, end*(i+1)/coldConsumers, &bytes)
 			})
 		}
 		err = consumers.Wait()

@@ -41,7 +41,7 @@ func (x *Explanation) remarkOnTier(p *PartitionExplanation) {
 	}
 	if e := last(ledger.OffsetRestored); e != nil {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
-		x.addRemark(e, "the group had processed records that were not uploaded; they are lost, and their offsets are reused",
+		x.addRemark(e, "it had processed records that were not uploaded; they are lost, and their offsets are reused",
 			"%s-%d: a restore lowered the committed offset from %d to %d", p.Topic, p.Partition, moved.From, moved.To)
 	}
 	for _, reason := range [...]ledger.Reason{ledger.RemoteObjectDamaged, ledger.RemoteRecordsLost} {

@@ -200,8 +200,8 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 		if ready > most {
 			most, deadline = ready, time.Now().Add(leaderWait)
 		} else if time.Now().After(deadline) {
-			return fmt.Errorf("%d partitions, such as %s, are not ready after %v: see `stele tier status`, then run the "+
-				"restore again", total-ready, waiting, leaderWait)
+			return fmt.Errorf("%d partitions, such as %s, are not ready after %v: see `stele tier status`, then "+
+				"run the restore again", total-ready, waiting, leaderWait)
 		}
 		select {
 		case <-ctx.Done():
@@ -264,7 +264,7 @@ func (r *Restore) commitGroup(
 				Topic: o.Topic, Partition: o.Partition, At: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata,
 			})
 		} else if have.At != o.Offset {
-			r.Warnings = append(r.Warnings, fmt.Sprintf("group %s keeps its offset %d in %s-%d instead of the restored %d",
+			r.Warnings = append(r.Warnings, fmt.Sprintf("group %s keeps its offset %d in %s-%d; the snapshot has %d",
 				group, have.At, o.Topic, o.Partition, o.Offset))
 		}
 	}

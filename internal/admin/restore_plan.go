@@ -223,7 +223,8 @@ func (r *Restore) chooseSnapshot(ctx context.Context, definitions []tier.TopicDe
 		return fmt.Errorf("the store has no snapshot %s; it has [%s]", r.o.Snapshot, strings.Join(names, ", "))
 	case r.snapshot == nil:
 		r.snapshot = &tier.Snapshot{}
-		r.Warnings = append(r.Warnings, "no cluster snapshot has these topics, so only their records and settings are restored")
+		r.Warnings = append(r.Warnings,
+			"no cluster snapshot has these topics, so only their records and settings are restored")
 	case len(r.o.Topics) > 0:
 		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Incarnation: r.snapshot.Incarnation,
 			Topics: r.snapshot.Topics}
@@ -277,8 +278,8 @@ func (r *Restore) chooseTopics(definitions []tier.TopicDefinition, existing kadm
 		case same && !r.owner:
 			return errNotLost
 		case exists && !same && t.Tiered:
-			errs = append(errs, fmt.Errorf("another topic named %s exists, perhaps created by a client; delete it first",
-				name))
+			errs = append(errs,
+				fmt.Errorf("another topic named %s exists, perhaps created by a client; delete it first", name))
 		}
 		t.Exists = exists
 		r.Topics = append(r.Topics, t)

@@ -63,7 +63,7 @@ has finished. If it is interrupted, run it again. On a secured cluster, run it a
 	flags := cmd.Flags()
 	flags.BoolVar(&all, "all", false, "restore the whole cluster")
 	flags.BoolVar(&dryRun, "dry-run", false, "check and show what would be restored, and change nothing")
-	flags.StringVar(&o.Snapshot, "snapshot", "", "name of a cluster snapshot, as tier verify shows it (default: the newest)")
+	flags.StringVar(&o.Snapshot, "snapshot", "", "cluster snapshot, as tier verify names it (default: the newest)")
 	flags.Int16VarP(&o.ReplicationFactor, "replication-factor", "r", 0, "replicas per partition (default: as before)")
 	flags.BoolVar(&o.WithoutACLs, "without-acls", false, "do not restore the ACLs")
 	return cmd

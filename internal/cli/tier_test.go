@@ -256,8 +256,8 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 	n.expect("tier restore missing", 1, "no tiered topic missing")
 	n.expect("tier restore orders", 0, "may lack its records from offset 2 on")
 	n.expect("topic describe other", 1)
-	if out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k",
-		0); out != "c\n" {
+	out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0)
+	if out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
 	}
 	n.expect("tier restore other", 0, "incarnation 1")

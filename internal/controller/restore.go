@@ -36,8 +36,8 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 		if err := o.checkStoredCredential(rec); err != nil {
 			return failed(err)
 		}
-		if _, exists := o.img.ScramCredentials().Get(metadata.ScramKey{User: rec.Name,
-			Mechanism: rec.Mechanism}); !exists {
+		key := metadata.ScramKey{User: rec.Name, Mechanism: rec.Mechanism}
+		if _, exists := o.img.ScramCredentials().Get(key); !exists {
 			o.add(rec)
 			reply.Users = append(reply.Users, rec.Name)
 		}

@@ -79,8 +79,7 @@ func (n *Node) startSnapshots() {
 					for _, p := range t.Partitions {
 						offsets = append(offsets, tier.CommittedOffset{
 							Group: g.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition,
-							Offset:      p.Offset,
-							LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
+							Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
 						})
 					}
 				}

@@ -437,7 +437,7 @@ func TestPagedManifest(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
 		c.broker(2).paused.Store(true)
 		c.write(1, 6000)
-		if m := c.manifest(); len(m.Pages) != 3 || len(m.Entries) > 256 || m.Size() != 600*segmentSize {
+		if m := c.manifest(); len(m.Pages) != 8 || len(m.Entries) > 128 || m.Size() != 600*segmentSize {
 			t.Fatalf("%d pages, %d entries, %d bytes", len(m.Pages), len(m.Entries), m.Size())
 		}
 		c.expectRecords(1, 0, "0-5999:e0")

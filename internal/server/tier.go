@@ -69,8 +69,8 @@ func (a *ControllerAPI) restoreTopics(r *network.Request, field []byte) (kmsg.Re
 		if protocolError(err) == kerr.NotController {
 			return nil, err
 		}
-		resp, result.Code, result.Message = failedResponse(req, err).(*kmsg.CreateTopicsResponse), errorCode(err),
-			err.Error()
+		resp = failedResponse(req, err).(*kmsg.CreateTopicsResponse)
+		result.Code, result.Message = errorCode(err), err.Error()
 	}
 	for i := range reply.Topics {
 		resp.Topics = append(resp.Topics, createdTopic(r, &reply.Topics[i]))

@@ -176,8 +176,7 @@ func (c *cluster) checkRestored(before map[topicPartition]*seenLog, uploaded [ti
 					left--
 				case key != old.keys[r.Offset] || r.LeaderEpoch != old.epochs[r.Offset] || !valueFits(key, r.Value):
 					t.Fatalf("offset %d of partition %d has %s in epoch %d, and had %s in epoch %d", r.Offset,
-						r.Partition, key,
-						r.LeaderEpoch, old.keys[r.Offset], old.epochs[r.Offset])
+						r.Partition, key, r.LeaderEpoch, old.keys[r.Offset], old.epochs[r.Offset])
 				}
 				next[r.Partition]++
 			}

@@ -135,8 +135,7 @@ func TestR15_S3_rejects_an_upload_with_altered_bytes(t *testing.T) {
 	rejected("altered in transit", patternBody(1000), s3server.Corrupt)
 	rejected("a part altered in transit", large, s3server.Corrupt)
 	large.CRC32C++
-	rejected("altered on disk", large, func(w http.ResponseWriter, r *http.Request,
-		next http.Handler) {
+	rejected("altered on disk", large, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		next.ServeHTTP(w, r)
 	})
 	if aborted.Load() != 2 {
@@ -169,8 +168,8 @@ func TestS3MisconfigurationIsExplainedAndBlocksNothing(t *testing.T) {
 				harness.Eventually(t, time.Minute, 100*time.Millisecond, func() error {
 					cmd := exec.Command(binary, append(strings.Fields(args), "-b", addr)...)
 					cmd.Stdin = strings.NewReader("hello\n")
-					if out, err := cmd.CombinedOutput(); !strings.Contains(string(out), want) || want == "" &&
-						err != nil {
+					out, err := cmd.CombinedOutput()
+					if !strings.Contains(string(out), want) || want == "" && err != nil {
 						return fmt.Errorf("stele %s: %v: %s", args, err, out)
 					}
 					return nil

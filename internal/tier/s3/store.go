@@ -125,9 +125,8 @@ func (s *Store) Put(ctx context.Context, key string, body tier.Body) error {
 	if body.Size > PartSize {
 		return s.explain(s.putParts(ctx, s.prefix+key, body))
 	}
-	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, io.NewSectionReader(body, 0, body.Size), body.Size, "",
-		"",
-		s.putOptions(checksumHeader, checksumText(body.CRC32C)))
+	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, io.NewSectionReader(body, 0, body.Size), body.Size,
+		"", "", s.putOptions(checksumHeader, checksumText(body.CRC32C)))
 	return s.explain(err)
 }
 

@@ -106,8 +106,8 @@ func TestR17_probe_rejects_a_store_without_conditional_writes(t *testing.T) {
 			fmt.Fprint(w, "<DeleteResult/>")
 		}
 	})
-	if err := (tier.Bucket{Store: ignoring, ClusterID: "c"}).Probe(t.Context()); !errors.Is(err,
-		tier.ErrUnconditional) {
+	err := tier.Bucket{Store: ignoring, ClusterID: "c"}.Probe(t.Context())
+	if !errors.Is(err, tier.ErrUnconditional) {
 		t.Errorf("a store that ignores conditions: %v", err)
 	}
 	rejecting := tier.Bucket{Store: withKeys(t, reject(501, "NotImplemented")), ClusterID: "c"}
