@@ -326,6 +326,8 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 		"DescribeConfigs-topic-v4.json": {ofTopic, tp.name, nil},
 		"DescribeConfigs-broker-v4.json": {
 			ofBroker, "1", []string{
+				"remote.log.storage.url", "remote.log.storage.incarnation",
+				"remote.log.manager.orphan.check.interval.ms",
 				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
