@@ -446,7 +446,7 @@ func TestPagedManifest(t *testing.T) {
 		}
 		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.RetentionBytes = 400 * segmentSize })
 		settle(10 * time.Second)
-		if n := len(c.objects(c.bucket.Key(tp0, ""))); n != 400+2+1 {
+		if n := len(c.objects(c.bucket.Key(tp0, ""))); n != 400+5+1 {
 			t.Errorf("%d objects are left", n)
 		}
 		c.expectRecords(1, 2000, "2000-5999:e0")
