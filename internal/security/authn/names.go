@@ -71,10 +71,45 @@ func escapeAttribute(text string) string {
 type pattern struct{ anywhere, whole *regexp2.Regexp }
 
 func compilePattern(text string) (p pattern, err error) {
+	if text, err = fromJavaSyntax(text); err != nil {
+		return p, err
+	}
 	if p.anywhere, err = regexp2.Compile(text, regexp2.RE2, regexp2.OptionMaintainCaptureOrder()); err == nil {
 		p.whole, err = regexp2.Compile(`\A(?:`+text+`)\z`, regexp2.RE2)
 	}
 	return p, err
+}
+
+// javaToken matches a quotation, a named class, another escape, or a character that structures a class.
+var javaToken = regexp.MustCompile(`(?s)\\Q.*?(?:\\E|$)|\\[pP]\{\w+\}|\\.|\[\^?\]?|\]|&&`)
+
+var posixClasses = strings.Fields("Lower Upper ASCII Alpha Digit Alnum Punct Graph Print Blank Cntrl XDigit Space")
+
+// fromJavaSyntax rewrites the constructs that regexp2 lacks. It rejects those that regexp2 would read differently,
+// because they would map clients to the wrong principal.
+func fromJavaSyntax(text string) (rewritten string, err error) {
+	inClass := false
+	rewritten = javaToken.ReplaceAllStringFunc(text, func(token string) string {
+		name := strings.TrimSuffix(token[min(3, len(token)):], "}")
+		switch {
+		case strings.HasPrefix(token, `\Q`):
+			return regexp.QuoteMeta(strings.TrimSuffix(token[2:], `\E`))
+		case token[0] == '\\' && slices.Contains(posixClasses, name):
+			if name = strings.ToLower(name); token[1] == 'P' {
+				name = "^" + name
+			}
+			if inClass {
+				return "[:" + name + ":]"
+			}
+			return "[[:" + name + ":]]"
+		case inClass && (token[0] == '[' || token == "&&"):
+			err = fmt.Errorf("nested character classes and && are not supported in `%s`", text)
+		case token[0] == '[' || token == "]":
+			inClass = token != "]"
+		}
+		return token
+	})
+	return rewritten, err
 }
 
 func (p pattern) matches(text string) bool {
@@ -113,7 +148,7 @@ func withCase(name, flag string) string {
 	case "L":
 		return strings.ToLower(name)
 	case "U":
-		return strings.ToUpper(name)
+		return strings.ToUpper(strings.ReplaceAll(name, "ß", "SS")) // as in Java
 	}
 	return name
 }

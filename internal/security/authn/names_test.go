@@ -21,6 +21,11 @@ func TestSubjectRules(t *testing.T) {
 		{`RULE:CN=(.*)\/(.*)/$2/`, "CN=a/b", "b"},
 		{`RULE:(.*)/x$1/`, "CN=a", "xCN=ax"}, // Java also replaces the empty match at the end
 		{`RULE:CN=a/b/`, "CN=ab", "no rule in ssl.principal.mapping.rules matches the subject CN=ab"},
+		{`RULE:CN=(.*)/$1/U`, "CN=Groß", "GROSS"},
+		{`RULE:CN=\Q[*.\E(\p{Alpha}[\p{Digit}_]+)\P{Alnum}\p{L}/$1/`, "CN=[*.a1_2-é", "a1_2"},
+		{`RULE:CN=([]a&]+)\[&&/$1/`, "CN=a]&[&&", "a]&"},
+		{`RULE:CN=[a-z&&[^x]]/b/`, "", "ssl.principal.mapping.rules: nested character classes"},
+		{`RULE:CN=a++a/wrong/,RULE:CN=a++/right/`, "CN=aa", "right"},
 		{`RULE:CN=(/b/`, "", "ssl.principal.mapping.rules: error parsing regexp"},
 		{`RULE:a/b`, "", `ssl.principal.mapping.rules: "RULE:a/b" is neither`},
 	} {
