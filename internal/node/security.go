@@ -108,7 +108,7 @@ func (n *Node) loadSecurity() error {
 		if o.Controller {
 			o.Metadata = n.controllerCredentials
 		}
-		o.Env = authn.Env{ReadFile: n.readCredentialFile, Dial: n.opts.Dial}
+		o.Env = authn.Env{ReadFile: n.readCredentialFile, ReadDir: n.fs.ReadDir, Dial: n.opts.Dial}
 		l, err := authn.NewListener(o, config.Layers{Static: n.config})
 		if err != nil {
 			return err

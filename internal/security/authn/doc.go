@@ -21,6 +21,7 @@ type DialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 // Env supplies files and the network. The zero value uses those of the operating system.
 type Env struct {
 	ReadFile func(name string) ([]byte, error)
+	ReadDir  func(name string) ([]os.DirEntry, error)
 	Dial     DialFunc // to OAuth servers
 	Getenv   func(name string) string
 }
@@ -28,6 +29,9 @@ type Env struct {
 func (e Env) withDefaults() Env {
 	if e.ReadFile == nil {
 		e.ReadFile = os.ReadFile
+	}
+	if e.ReadDir == nil {
+		e.ReadDir = os.ReadDir
 	}
 	if e.Dial == nil {
 		e.Dial = (&net.Dialer{}).DialContext

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"slices"
 	"strings"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/jcmturner/gofork/encoding/asn1"
 	"github.com/jcmturner/gokrb5/v8/asn1tools"
-	krbconfig "github.com/jcmturner/gokrb5/v8/config"
 	"github.com/jcmturner/gokrb5/v8/crypto"
 	"github.com/jcmturner/gokrb5/v8/gssapi"
 	"github.com/jcmturner/gokrb5/v8/iana"
@@ -39,27 +37,6 @@ type kerberos struct {
 	skew    time.Duration
 	names   kerberosRules
 	replays *replayCache
-}
-
-// krb5Config reads the Kerberos configuration. With no file at the default path, it returns the library's defaults.
-func (l *loader) krb5Config(v config.Values) (*krbconfig.Config, error) {
-	const setting = "java.security.krb5.conf"
-	path := v.String(setting)
-	if fromEnv := l.env.Getenv("KRB5_CONFIG"); fromEnv != "" && !v.IsSet(setting) {
-		path = fromEnv
-	}
-	text, err := l.read(path)
-	if errors.Is(err, fs.ErrNotExist) && !v.IsSet(setting) {
-		return krbconfig.New(), nil
-	}
-	var c *krbconfig.Config
-	if err == nil {
-		c, err = krbconfig.NewFromString(string(text))
-	}
-	if _, harmless := errors.AsType[krbconfig.UnsupportedDirective](err); err != nil && !harmless {
-		return nil, fmt.Errorf("%s %s: %w", setting, path, err)
-	}
-	return c, nil
 }
 
 // keytab returns the keytab of a login module, and its principal.
