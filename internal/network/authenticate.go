@@ -62,7 +62,7 @@ func (c *conn) authenticate() error {
 		return nil
 	}
 	server := c.ln.security.Server()
-	c.socket = &socket{Conn: c.nc, meter: c.pending.charge}
+	c.socket = &socket{Conn: c.nc, meter: c.pending.charge, replied: c.pending.renew}
 	c.r.Reset(c.socket)
 	err := c.withAuthenticationTimeout(func(ctx context.Context) (err error) {
 		if server.TLS != nil {
@@ -76,7 +76,7 @@ func (c *conn) authenticate() error {
 		c.identity.Principal, err = server.CertificatePrincipal(c.tls.ConnectionState())
 		return err
 	})
-	c.socket.meter = nil
+	c.socket.meter, c.socket.replied = nil, nil
 	c.pending.release()
 	return err
 }
@@ -194,6 +194,7 @@ func (c *conn) readSASLRequest(limit int) (*Request, []byte, error) {
 }
 
 func (c *conn) reply(r *Request, msg kmsg.Response) error {
+	c.pending.renew()
 	return c.writeBytes(appendResponse(nil, r, msg))
 }
 

@@ -332,6 +332,26 @@ func TestStalledHandshakesMakeRoomForOtherClients(t *testing.T) {
 	}
 }
 
+// Each of its round trips is shorter than evictAfter, but not all of them together.
+func TestDistantClientIsNotEvictedBesideStalledOnesOfItsAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSecured(t, config.SASLPlaintext, Options{BudgetSize: 1 << 20})
+		distant := s.connect(2, nil)
+		go func() {
+			for range 300 {
+				s.connect(2, nil)
+			}
+		}()
+		time.Sleep(evictAfter * 3 / 4)
+		distant.handshake("PLAIN")
+		time.Sleep(evictAfter * 3 / 4)
+		if distant.authenticate("\x00bob\x00b"); distant.principal() != "bob" {
+			t.Error("the client was not served")
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
 func TestUnauthenticatedClientsShareAByteLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSecured(t, config.SASLPlaintext, Options{})

@@ -17,6 +17,9 @@ const (
 	// evictAfter is how long a connection is safe from eviction. Until then, further connections wait in the kernel's
 	// backlog, so that a burst of honest clients is slowed down and not failed.
 	evictAfter = 500 * time.Millisecond
+	// In its first renewWithin, each reply to a connection restarts evictAfter. Authentication takes up to seven round
+	// trips, which a distant or busy client cannot complete in one evictAfter.
+	renewWithin = 2 * time.Second
 )
 
 var (
@@ -25,13 +28,14 @@ var (
 )
 
 // pendingConns bounds the connections of one listener that have not authenticated yet. When they are too many, the
-// oldest one of the address with the most is evicted, so a client that stalls handshakes hurts mostly itself.
+// address with the most loses the one that has been stalled longest, so a client that stalls handshakes hurts mostly
+// itself.
 type pendingConns struct {
 	limit    int
 	released chan struct{} // signalled when count decreases
 
 	mu     sync.Mutex
-	byIP   map[string]*list.List // of *pendingConn, oldest first
+	byIP   map[string]*list.List // of *pendingConn, by since
 	count  int
 	shared int // bytes above the allowances
 }
@@ -41,7 +45,8 @@ type pendingConn struct {
 	owner   *pendingConns
 	conn    *conn
 	ip      string
-	since   time.Time
+	opened  time.Time
+	since   time.Time     // start of evictAfter
 	element *list.Element // nil after release
 	bytes   int           // received so far
 }
@@ -76,7 +81,7 @@ func (p *pendingConns) awaitSlot(stop <-chan struct{}) {
 // evict closes and returns a stalled connection. If there is none, it returns the time until there may be one.
 func (p *pendingConns) evict() (evicted *conn, wait time.Duration) {
 	var victim *pendingConn
-	most := 0
+	most, wait := 0, evictAfter
 	p.mu.Lock()
 	for _, conns := range p.byIP {
 		oldest := conns.Front().Value.(*pendingConn)
@@ -84,11 +89,17 @@ func (p *pendingConns) evict() (evicted *conn, wait time.Duration) {
 			victim, most = oldest, conns.Len()
 		}
 	}
+	if victim != nil {
+		wait -= time.Since(victim.since)
+	}
 	p.mu.Unlock()
 	if victim == nil {
 		return nil, 0
 	}
-	if wait := evictAfter - time.Since(victim.since); wait > 0 || !victim.release() {
+	if wait <= 0 && unread(victim.conn.nc) > 0 && victim.renew() {
+		return nil, 0 // the client has done its part, and this node is behind
+	}
+	if wait > 0 || !victim.release() {
 		return nil, wait
 	}
 	victim.conn.kill(errEvicted)
@@ -96,7 +107,7 @@ func (p *pendingConns) evict() (evicted *conn, wait time.Duration) {
 }
 
 func (p *pendingConns) add(c *conn, ip string) *pendingConn {
-	entry := &pendingConn{owner: p, conn: c, ip: ip, since: time.Now()}
+	entry := &pendingConn{owner: p, conn: c, ip: ip, opened: time.Now(), since: time.Now()}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.byIP[ip] == nil {
@@ -105,6 +116,19 @@ func (p *pendingConns) add(c *conn, ip string) *pendingConn {
 	entry.element = p.byIP[ip].PushBack(entry)
 	p.count++
 	return entry
+}
+
+// renew restarts evictAfter because the client has made progress. It reports whether that is still allowed.
+func (e *pendingConn) renew() bool {
+	p := e.owner
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e.element == nil || time.Since(e.opened) >= renewWithin {
+		return false
+	}
+	e.since = time.Now()
+	p.byIP[e.ip].MoveToBack(e.element)
+	return true
 }
 
 // charge counts n bytes that the connection has received.

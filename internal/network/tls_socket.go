@@ -28,8 +28,9 @@ type socket struct {
 	ahead  *wire.Buffer      // holds unread
 	unread []byte
 
-	mu     sync.Mutex   // held during writes: the reader also writes, to answer TLS key updates
-	corked *wire.Buffer // collects the records of a batch
+	mu      sync.Mutex   // held during writes: the reader also writes, to answer TLS key updates
+	corked  *wire.Buffer // collects the records of a batch
+	replied func() bool  // called before each write; nil after authentication
 }
 
 func (s *socket) Read(p []byte) (int, error) {
@@ -63,6 +64,9 @@ func (s *socket) Read(p []byte) (int, error) {
 func (s *socket) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.replied != nil {
+		s.replied()
+	}
 	if s.corked == nil {
 		return s.Conn.Write(p)
 	}
