@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 )
 
 // Voter change errors (KIP-853).
@@ -145,4 +146,54 @@ func (c *Core) abandonChange() {
 		c.change = nil
 		done(ErrNotController)
 	}
+}
+
+// voterResponded calls Core.VoterResponded on the host's goroutine.
+func (h *Host) voterResponded(ctx context.Context, v Voter) error {
+	return h.postWithin(ctx, func() error {
+		h.core.VoterResponded(v)
+		return nil
+	})
+}
+
+// VoterResponded reports a response from the voter v, with the endpoints that it advertises. If v or this node has
+// added or removed a controller listener, the leader commits that to the voter set, as UpdateRaftVoter does in KIP-853.
+// Voters and brokers need it to move to another listener.
+func (c *Core) VoterResponded(v Voter) {
+	if !c.machine.serving() {
+		return
+	}
+	after := slices.Clone(c.node.voters)
+	var changes []*pb.ConfChangeSingle
+	for i, known := range after {
+		id, advertised := raftIDOf(known), v.Endpoints
+		if id == c.node.id {
+			advertised = c.o.Endpoints
+		} else if id != raftIDOf(v) {
+			continue
+		}
+		if merged, differs := withListeners(known, advertised); differs {
+			after[i].Endpoints = merged
+			changes = []*pb.ConfChangeSingle{{Type: pb.ConfChangeUpdateNode.Enum(), NodeId: &id}}
+		}
+	}
+	if changes != nil {
+		// After a failure, the next response retries.
+		c.changeVoters(func(error) {}, func([]Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
+			return after, changes, nil
+		})
+	}
+}
+
+// withListeners returns the endpoints of v for the advertised listeners, and whether a listener was added or removed.
+// A listener that v already has keeps its address: that one is known to be reachable, and the advertised one is not.
+func withListeners(v Voter, advertised []metadata.VoterEndpoint) (merged []metadata.VoterEndpoint, differs bool) {
+	kept := 0
+	for _, e := range advertised {
+		if known, ok := endpointOf(v, e.Name); ok {
+			e, kept = known, kept+1
+		}
+		merged = append(merged, e)
+	}
+	return merged, len(merged) > 0 && (kept != len(merged) || kept != len(v.Endpoints))
 }

@@ -46,6 +46,8 @@ const (
 	peerBackoff, peerBackoffMax = 20 * time.Millisecond, 500 * time.Millisecond
 	// peerIdle is the idle timeout of a connection to a voter.
 	peerIdle = time.Minute
+	// listenerReportInterval is how often a voter's advertised listeners are compared with the voter set.
+	listenerReportInterval = 200 * time.Millisecond
 	// peerStartupGrace is how long a voter may take to accept its first message before a warning is logged.
 	peerStartupGrace = 30 * time.Second
 )
@@ -404,10 +406,11 @@ type sendQueue struct {
 	wake    chan struct{}
 
 	// Owned by the run goroutine.
-	conn      *wire.Conn
-	pause     time.Duration // current backoff
-	lastError string        // last logged error
-	graceEnd  time.Time     // end of peerStartupGrace; zero once the voter has been reached
+	conn       *wire.Conn
+	pause      time.Duration // current backoff
+	lastError  string        // last logged error
+	graceEnd   time.Time     // end of peerStartupGrace; zero once the voter has been reached
+	reportedAt time.Time     // of the last Host.voterResponded
 }
 
 func newSendQueue(p *peer, snapshot bool) *sendQueue {
@@ -554,17 +557,24 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	if err != nil {
 		return err
 	}
+	m.mu.Lock()
+	host := m.host
+	m.mu.Unlock()
+	found := Identity{ClusterID: peer.ClusterID, NodeID: peer.NodeID, DirectoryID: peer.DirectoryID}
+	st := Statement{Voters: peer.Voters, Formed: peer.Formed, Self: peer.Self}
 	if peer.DirectoryID != voter.VoterDirectoryID {
-		m.mu.Lock()
-		host := m.host
-		m.mu.Unlock()
-		found := Identity{ClusterID: peer.ClusterID, NodeID: peer.NodeID, DirectoryID: peer.DirectoryID}
-		st := Statement{Voters: peer.Voters, Formed: peer.Formed}
 		if err := host.otherDirectory(ctx, voter, found, st); err != nil {
 			return err
 		}
 	}
-	return m.check(voter, peer)
+	if err := m.check(voter, peer); err != nil {
+		return err
+	}
+	if self, ok := st.Sender(found); ok && time.Since(l.reportedAt) >= listenerReportInterval {
+		l.reportedAt = time.Now()
+		return host.voterResponded(ctx, self)
+	}
+	return nil
 }
 
 func (m *PeerTransport) dial(ctx context.Context, addr string) (*wire.Conn, error) {
