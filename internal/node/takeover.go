@@ -273,17 +273,6 @@ func (t *takeover) noteUnsupportedMetadata(img *metadata.Image) {
 	if len(features) > 0 {
 		t.keep("finalized features that this version does not serve: %s", strings.Join(features, " "))
 	}
-	for _, kind := range []struct {
-		n    int
-		what string
-	}{
-		{img.ACLs().Len(), "ACLs, which are not enforced"}, {img.ScramCredentials().Len(), "SCRAM credentials"},
-		{img.DelegationTokens().Len(), "delegation tokens"},
-	} {
-		if kind.n > 0 {
-			t.keep("%d %s", kind.n, kind.what)
-		}
-	}
 }
 
 // partition checks that a partition's replica is present on this node.
