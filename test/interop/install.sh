@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
-# for Python, a JDK, Maven, npm and librdkafka's build tools. Per user: Apache Kafka and the PyPI and npm clients.
+# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL and testssl.sh. Per user: Apache Kafka,
+# an OpenID Connect server, and the PyPI and npm clients.
 set -euo pipefail
 
 want=()
@@ -13,6 +14,12 @@ command -v npm >/dev/null 2>&1 || want+=(nodejs npm)
 command -v g++ >/dev/null 2>&1 || want+=(g++)
 command -v make >/dev/null 2>&1 || want+=(make)
 command -v python3 >/dev/null 2>&1 || want+=(python3)
+[ -x /usr/sbin/krb5kdc ] || want+=(krb5-kdc)
+[ -x /usr/sbin/kadmin.local ] || want+=(krb5-admin-server)
+command -v kinit >/dev/null 2>&1 || want+=(krb5-user)
+compgen -G '/usr/lib/*/sasl2/libgssapiv2.so' >/dev/null || want+=(libsasl2-modules-gssapi-mit)
+command -v openssl >/dev/null 2>&1 || want+=(openssl)
+command -v testssl >/dev/null 2>&1 || want+=(testssl.sh)
 [ -f /usr/include/zlib.h ] || want+=(zlib1g-dev)
 [ -f /usr/include/zstd.h ] || want+=(libzstd-dev)
 

@@ -19,6 +19,7 @@
 # STELE_REFERENCE_FORMAT      more arguments of format's StorageTool, such as --feature group.version=0
 # STELE_REFERENCE_SERVER_JVM  JVM flags of serve (default: small, quick to start); a benchmark sets its own
 # STELE_REFERENCE_TOOL_JVM    JVM flags of tools
+# KAFKA_OPTS                  further JVM flags of the server and of tools, as in Kafka's own scripts
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -103,9 +104,9 @@ cluster_id() {
 	echo "S$(head -c 16 /dev/urandom | base64 | tr '+/' '-_' | cut -c2-21)A"
 }
 
-# logged supplies java's logging options for a level.
+# logged supplies java's logging options for a level, and KAFKA_OPTS.
 logged() {
-	echo "-Dlog4j2.configurationFile=file:$here/log4j2.properties -Dstele.reference.level=$1"
+	echo "-Dlog4j2.configurationFile=file:$here/log4j2.properties -Dstele.reference.level=$1 ${KAFKA_OPTS:-}"
 }
 
 command=${1:-}
