@@ -31,9 +31,12 @@ func Dial(addr string, timeout time.Duration) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{
-		conn: conn, formatter: kmsg.NewRequestFormatter(kmsg.FormatterClientID("probe")), timeout: timeout,
-	}, nil
+	return Over(conn, timeout), nil
+}
+
+// Over sends requests over an open connection, such as a TLS one; timeout bounds each request.
+func Over(conn net.Conn, timeout time.Duration) *Conn {
+	return &Conn{conn: conn, formatter: kmsg.NewRequestFormatter(kmsg.FormatterClientID("probe")), timeout: timeout}
 }
 
 // Close ends the connection.

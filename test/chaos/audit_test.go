@@ -110,8 +110,9 @@ func (c *audit) awaitEnd(t *testing.T, group string, topics ...string) {
 	}
 }
 
-// take checks the logs of stopped nodes and reports every violation.
-func (c *audit) take(t *testing.T, nodes []*node) {
+// take checks the logs of stopped nodes and reports every violation. compacted is set if the run outlasted the
+// compaction lag.
+func (c *audit) take(t *testing.T, nodes []*node, compacted bool) {
 	t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,7 +153,7 @@ func (c *audit) take(t *testing.T, nodes []*node) {
 	}
 	t.Logf("census: %d acknowledged records in each of %d replicas; offsets that consumers skipped: %v", len(records),
 		len(nodes), gaps)
-	if gaps[gapControl] == 0 || gaps[gapAborted] == 0 || gaps[gapCompacted] == 0 {
+	if gaps[gapControl] == 0 || gaps[gapAborted] == 0 || compacted && gaps[gapCompacted] == 0 {
 		t.Error("consumers did not meet every kind of gap")
 	}
 }

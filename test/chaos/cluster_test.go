@@ -135,7 +135,7 @@ func (c *cluster) settled(when string, topics ...string) {
 
 // leadersAt returns the leaders and leader epochs known to node i, or an error if the cluster is unhealthy.
 func (c *cluster) leadersAt(ctx context.Context, i int, topics []string) (string, error) {
-	client, broker, err := pinned(c.nodes[i].addr())
+	client, broker, err := pinned(c.nodes[i].addr(), c.front.access...)
 	if err != nil {
 		return "", err
 	}
@@ -195,14 +195,18 @@ func (c *cluster) awaitLog(i int, text string) {
 	}
 }
 
+// arguments adds the flags with which a command reaches the cluster.
+func (c *cluster) arguments(args ...string) []string {
+	return slices.Concat(args, c.front.flags, []string{"--bootstrap-server", strings.Join(c.front.seeds, ",")})
+}
+
 // command runs one of stele's commands against the cluster, again for a while if it fails: an election may be under
 // way.
 func (c *cluster) command(args []string) string {
 	c.t.Helper()
 	deadline := time.Now().Add(60 * time.Second)
 	for {
-		out, err := exec.Command(stele,
-			append(args, "--bootstrap-server", strings.Join(c.front.seeds, ","))...).CombinedOutput()
+		out, err := exec.Command(stele, c.arguments(args...)...).CombinedOutput()
 		if err == nil {
 			return string(out)
 		}
@@ -228,8 +232,7 @@ func (c *cluster) finish() {
 func (c *cluster) active() int {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, stele, "cluster", "voters", "list", "--bootstrap-server",
-		strings.Join(c.front.seeds, ",")).Output()
+	out, err := exec.CommandContext(ctx, stele, c.arguments("cluster", "voters", "list")...).Output()
 	if m := regexp.MustCompile(`(?m)^([123])\s.*\sleader\s`).FindSubmatch(out); err == nil && m != nil {
 		return int(m[1][0] - '1')
 	}
@@ -237,8 +240,8 @@ func (c *cluster) active() int {
 }
 
 // pinned returns a client that sends requests to one broker only.
-func pinned(addr string) (*kgo.Client, *kgo.Broker, error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RequestRetries(0))
+func pinned(addr string, options ...kgo.Opt) (*kgo.Client, *kgo.Broker, error) {
+	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(addr), kgo.RequestRetries(0)}, options...)...)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -40,13 +40,13 @@ func (c *cluster) set(nodes []*node, settings ...string) {
 func (c *cluster) makeDynamic() {
 	c.set(c.nodes, "controller.quorum.voters=", "controller.quorum.bootstrap.servers=HOST1:9093,HOST2:9093,HOST3:9093",
 		"controller.quorum.auto.join.enable=true")
-	c.nodes[0].formatStandalone()
+	c.nodes[0].format("--standalone")
 }
 
-func (n *node) formatStandalone() {
+func (n *node) format(flags ...string) {
 	cmd := n.command()
 	at := slices.Index(cmd.Args, "serve")
-	cmd.Args = slices.Replace(cmd.Args, at, at+1, "storage", "format", "--standalone")
+	cmd.Args = slices.Replace(cmd.Args, at, at+1, append([]string{"storage", "format"}, flags...)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		n.t.Fatalf("format: %v\n%s", err, out)
 	}
@@ -169,7 +169,7 @@ func TestHostsRollingWipe(t *testing.T) {
 			if founder := c.nodes[0]; kind == "dynamic" {
 				founder.kill()
 				founder.data += "-new"
-				founder.formatStandalone()
+				founder.format("--standalone")
 				founder.mustNotStart("already has a quorum")
 			}
 			for i := range 3 {
@@ -325,7 +325,7 @@ func TestHostsTwoRolesOnOneHost(t *testing.T) {
 	broker.settings = []string{servers, "process.roles=broker", "node.id=2", "listeners=PLAINTEXT://:9092",
 		"offsets.topic.replication.factor=1", "group.initial.rebalance.delay.ms=0"}
 	controller.wrap, c.front.seeds = broker.wrap, []string{broker.addr()}
-	controller.formatStandalone()
+	controller.format("--standalone")
 	controller.start()
 	c.awaitLog(0, "msg=ready")
 	broker.mustNotStart("set cluster.id")

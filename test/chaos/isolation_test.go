@@ -168,6 +168,11 @@ func (c *limitedCluster) framesOfEveryAPI(size, count int) (frames [][]byte) {
 // holdOpen sends each stream on a connection of its own, then trickle bytes twice a second, and reads nothing. It lasts
 // longer than victimTimeout, so that a blocked well-behaved request fails.
 func holdOpen(t *testing.T, addr string, streams [][]byte, trickle int) {
+	holdOpenAfter(t, addr, func(conn net.Conn) (net.Conn, error) { return conn, nil }, streams, trickle)
+}
+
+// holdOpenAfter is holdOpen on connections that login has secured.
+func holdOpenAfter(t *testing.T, addr string, login func(net.Conn) (net.Conn, error), streams [][]byte, trickle int) {
 	ctx, cancel := context.WithTimeout(t.Context(), victimTimeout+time.Second)
 	defer cancel()
 	inParallel(len(streams), func(i int) {
@@ -180,7 +185,11 @@ func holdOpen(t *testing.T, addr string, streams [][]byte, trickle int) {
 		_ = conn.(*net.TCPConn).SetReadBuffer(4096)
 		_ = conn.(*net.TCPConn).SetWriteBuffer(64 << 10)
 		context.AfterFunc(ctx, func() { conn.Close() })
-		for _, err = conn.Write(streams[i]); err == nil; _, err = conn.Write(make([]byte, trickle)) {
+		secured, err := login(conn)
+		if err != nil {
+			return // the node may shed hostile connections
+		}
+		for _, err = secured.Write(streams[i]); err == nil; _, err = secured.Write(make([]byte, trickle)) {
 			select {
 			case <-ctx.Done():
 				return

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -29,8 +30,10 @@ type node struct {
 	host     string
 	port     int
 	settings []string
-	wrap     []string // optional command prefix
-	seeds    []string // bootstrap addresses; defaults to this node
+	wrap     []string  // optional command prefix
+	seeds    []string  // bootstrap addresses; defaults to this node
+	access   []kgo.Opt // TLS and SASL of clients
+	flags    []string  // TLS and SASL of commands
 
 	starts           int
 	*harness.Process // the latest process; nil before the first start
@@ -161,7 +164,7 @@ func (n *node) client(options ...kgo.Opt) *kgo.Client {
 	c, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(n.bootstrap()...), kgo.RetryBackoffFn(func(int) time.Duration { return 25 * time.Millisecond }),
 		kgo.AlwaysRetryEOF(), kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(2 * time.Second),
-	}, options...)...)
+	}, slices.Concat(n.access, options)...)...)
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -24,25 +24,37 @@ const (
 // doubled or out of order in any replica, no leader epoch and no committed offset falls, and every offset that a
 // consumer skipped is a control batch, an aborted or a compacted record.
 func TestReplicationUnderFire(t *testing.T) {
-	random, history := source(t), newHistory()
-	c := newCluster(t, "replica.high.watermark.checkpoint.interval.ms=1000",
+	c := newBusyCluster(t)
+	c.start()
+	c.underFire(faultDuration(t, 70*time.Second), func() {})
+}
+
+// newBusyCluster is newCluster with frequent checkpoints, snapshots, compaction and preferred elections.
+func newBusyCluster(t *testing.T) *cluster {
+	return newCluster(t, "replica.high.watermark.checkpoint.interval.ms=1000",
 		"log.flush.offset.checkpoint.interval.ms=1300", "log.initial.task.delay.ms=1",
 		"metadata.log.max.record.bytes.between.snapshots=20000", "log.cleaner.backoff.ms=1000",
 		"leader.imbalance.check.interval.seconds=5")
+}
+
+// underFire injects faults under load, calls afterRound whenever the cluster has recovered, stops the nodes and checks
+// their logs.
+func (c *cluster) underFire(length time.Duration, afterRound func()) {
+	t := c.t
+	random, history := source(t), newHistory()
 	t.Cleanup(func() {
 		if t.Failed() {
 			history.keep(filepath.Join(c.front.dir, "history.json"))
 		}
 	})
-	c.start()
 	topics := []string{"orders", "clicks", compactedTopic, transactionalTopic}
 	gapless, written, withGaps := topics[:2], topics[:3], topics[2:]
 	createTopics(t, c.front, 3, 3, topics...)
 	// A replica cannot deduplicate a batch that was compacted before it fetched it, so the compaction lag exceeds every
 	// fault.
-	length := faultDuration(t, 70*time.Second)
-	lag := fmt.Sprint("min.compaction.lag.ms=", min(max(length/2, 50*time.Second), 90*time.Second).Milliseconds())
-	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact", lag})
+	lag := min(max(length/2, 50*time.Second), 90*time.Second)
+	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact",
+		fmt.Sprint("min.compaction.lag.ms=", lag.Milliseconds())})
 	c.settled("at the start", topics...)
 
 	const pace = 150 * time.Millisecond
@@ -59,6 +71,7 @@ func TestReplicationUnderFire(t *testing.T) {
 	c.settled("under load", all...)
 	c.runFaults(random, length, slices.Concat(nodeFaults, diskFaults), all, func(when string) {
 		checker.check(when, false)
+		afterRound()
 	})
 
 	writers.cancel()
@@ -74,7 +87,7 @@ func TestReplicationUnderFire(t *testing.T) {
 	checker.check("at the end", true)
 	c.finish()
 	t.Logf("%d records acknowledged, %d read by groups", writers.writes.Load(), readers.reads.Load())
-	audit.take(t, c.nodes)
+	audit.take(t, c.nodes, length > lag)
 }
 
 // commitAndAbort writes transactions, and aborts every third. After any error it begins again as a new producer, which
