@@ -342,13 +342,13 @@ func TestDistantClientIsNotEvictedBesideStalledOnesOfItsAddress(t *testing.T) {
 				s.connect(2, nil)
 			}
 		}()
-		time.Sleep(evictAfter * 3 / 4)
+		advance(evictAfter * 3 / 4)
 		distant.handshake("PLAIN")
-		time.Sleep(evictAfter * 3 / 4)
+		advance(evictAfter * 3 / 4)
 		if distant.authenticate("\x00bob\x00b"); distant.principal() != "bob" {
 			t.Error("the client was not served")
 		}
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 	})
 }
 
