@@ -160,3 +160,25 @@ func (f providerFiles) content(dir, file string) (string, error) {
 	}
 	return f.read(filepath.Join(dir, file))
 }
+
+// ExpandClient returns a client's properties with their config provider references resolved, and without the
+// properties that declare the providers. Only Env and ReadFile of src are used.
+func ExpandClient(properties map[string]string, src Sources) (map[string]string, error) {
+	b := &Broker{given: map[string]given{}}
+	for name, value := range properties {
+		b.given[name] = given{value: value}
+	}
+	// Without providers, Java leaves ${...} as it is; it can be part of a password.
+	if len(SplitList(properties["config.providers"])) > 0 {
+		if err := b.expandReferences(src); err != nil {
+			return nil, errors.Unwrap(err)
+		}
+	}
+	expanded := map[string]string{}
+	for name, g := range b.given {
+		if name != "config.providers" && !strings.HasPrefix(name, providerPrefix) {
+			expanded[name] = g.value
+		}
+	}
+	return expanded, nil
+}
