@@ -105,7 +105,7 @@ func (n *Node) loadSecurity() error {
 			continue
 		}
 		o.ClusterID, o.Metadata = n.plan.ClusterID, n.credentials
-		o.Env = authn.Env{ReadFile: n.readCredentialFile, Dial: n.opts.Dial}
+		o.Env = authn.Env{ReadFile: n.readCredentialFile, ReadDir: n.fs.ReadDir, Dial: n.opts.Dial}
 		l, err := authn.NewListener(o, n.config)
 		if err != nil {
 			return err
