@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
-# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL and testssl.sh. Per user: Apache Kafka, an S3 server,
-# an OpenID Connect server, and the PyPI and npm clients.
+# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL and testssl.sh. Per user: Apache Kafka,
+# an S3 server, an OpenID Connect server, and the PyPI and npm clients.
 set -euo pipefail
 
 want=()
