@@ -87,6 +87,9 @@ func (l *loader) includeKrb5(path string, directory bool, sections map[string][]
 		return l.readKrb5(path, sections, parents)
 	}
 	entries, err := l.env.ReadDir(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // containers often get the file of their host without its directory
+	}
 	for _, entry := range entries {
 		if err == nil && !entry.IsDir() && krb5Included.MatchString(entry.Name()) {
 			err = l.readKrb5(filepath.Join(path, entry.Name()), sections, parents)
