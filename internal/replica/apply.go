@@ -253,6 +253,7 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	} else {
 		p.beforeElection = nil
 	}
+	p.synced.observe(m.o.BrokerID, l)
 	if l.Leader == m.o.BrokerID {
 		m.fetchers.forget(p)
 		was, is, changed, err := p.lead(l, now)

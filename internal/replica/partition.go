@@ -44,6 +44,7 @@ type Partition struct {
 	// tierReadIn is the leader epoch in which that wait has ended, and beforeElection the metadata that explains the
 	// election during the wait. Manager.applying guards both.
 	tierReadIn     int32
+	synced         syncHistory
 	beforeElection *metadata.Image
 }
 

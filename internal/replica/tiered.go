@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
@@ -132,7 +133,19 @@ func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
 	pos := p.Positions()
 	// A replica that has only just been rebuilt lacks the markers of the transactions that are open at its end.
 	lacksMarkers := pos.End == pos.LocalLogStart && pos.LastStable < pos.HighWatermark
-	return l.Recovering || pos.End == pos.LogStart || lacksMarkers || p.awaitsTier(role)
+	return l.Recovering || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
+}
+
+// syncHistory records whether a replica has been in sync since this process opened it. If so, an empty log at a clean
+// election means that the partition is empty. Otherwise the disk may have been wiped, or the topic restored.
+type syncHistory struct{ once, outsideISR bool }
+
+// observe applies a state of the partition. A leader that waits for the store is -1 in it.
+func (h *syncHistory) observe(self int32, l core.LeaderAndISR) {
+	inISR := slices.Contains(l.ISR, self)
+	// Membership alone proves nothing, because a restored partition starts with a full ISR.
+	addedByLeader := h.outsideISR && inISR && l.Leader >= 0
+	h.once, h.outsideISR = h.once || l.LeaderEpoch == 0 || l.Leader == self || addedByLeader, !inISR
 }
 
 // tierReplica implements tier.Replica.

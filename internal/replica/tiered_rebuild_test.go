@@ -300,6 +300,42 @@ func TestR24_empty_leader_waits_for_the_store(t *testing.T) {
 	})
 }
 
+func TestEmptyPartitionFailsOverWhileTheStoreIsDown(t *testing.T) {
+	withTiers(t, 3, func(t *testing.T, c *tiers) {
+		c.storeDown()
+		c.elect(2)
+		c.elect(3)
+		settle(time.Second)
+		if _, err := c.produce(3, record.BuilderOptions{}); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestReplicaIsKnownToBeInSyncOnlyFromEvidence(t *testing.T) {
+	state := func(leader, epoch int32, isr ...int32) core.LeaderAndISR {
+		return core.LeaderAndISR{Leader: leader, LeaderEpoch: epoch, ISR: isr}
+	}
+	for name, c := range map[string]struct {
+		states []core.LeaderAndISR
+		want   bool
+	}{
+		"created with the partition": {[]core.LeaderAndISR{state(2, 0, 1, 2)}, true},
+		"has led":                    {[]core.LeaderAndISR{state(1, 5, 1)}, true},
+		"added by the leader":        {[]core.LeaderAndISR{state(2, 5, 2), state(2, 5, 1, 2)}, true},
+		"restored":                   {[]core.LeaderAndISR{state(2, 5, 1, 2), state(2, 6, 1, 2)}, false},
+		"elected after a wipe":       {[]core.LeaderAndISR{state(-1, 5), state(-1, 6, 1)}, false},
+	} {
+		var h syncHistory
+		for _, l := range c.states {
+			h.observe(1, l)
+		}
+		if h.once != c.want {
+			t.Errorf("%s: in sync is %t", name, h.once)
+		}
+	}
+}
+
 // A consumer of remote records is never out of range while leaders change and local segments are deleted.
 func TestB125_no_reset_during_leader_changes(t *testing.T) {
 	withTiers(t, 3, func(t *testing.T, c *tiers) {
