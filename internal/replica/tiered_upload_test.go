@@ -437,7 +437,7 @@ func TestPagedManifest(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
 		c.broker(2).paused.Store(true)
 		c.write(1, 6000)
-		if m := c.manifest(); len(m.Pages) != 3 || len(m.Entries) > 256 || m.Size() != 600*segmentSize {
+		if m := c.manifest(); len(m.Pages) != 8 || len(m.Entries) > 128 || m.Size() != 600*segmentSize {
 			t.Fatalf("%d pages, %d entries, %d bytes", len(m.Pages), len(m.Entries), m.Size())
 		}
 		c.expectRecords(1, 0, "0-5999:e0")
@@ -446,7 +446,7 @@ func TestPagedManifest(t *testing.T) {
 		}
 		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.RetentionBytes = 400 * segmentSize })
 		settle(10 * time.Second)
-		if n := len(c.objects(c.bucket.Key(tp0, ""))); n != 400+2+1 {
+		if n := len(c.objects(c.bucket.Key(tp0, ""))); n != 400+5+1 {
 			t.Errorf("%d objects are left", n)
 		}
 		c.expectRecords(1, 2000, "2000-5999:e0")
