@@ -219,8 +219,7 @@ func (b *bench) tierReadDirectory(_ []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 	}
-	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64,
-		error) {
+	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
 		return readOnce(s, "cold")
 	})
 	return []figure{makeFigure("rate", "MB/s", samples).atLeast(1), makeFigure("cpu", "broker CPU s/GB", samples)}, err
