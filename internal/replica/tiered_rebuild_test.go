@@ -320,3 +320,32 @@ func TestB125_no_reset_during_leader_changes(t *testing.T) {
 		}
 	})
 }
+
+// A leader that finds an outdated copy of the manifest, as in a bucket that was replaced, gives up no records.
+func TestOutdatedCopyOfTheStoreLosesNothing(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		key := c.bucket.Key(tp0, "manifest")
+		exchange := func(next []byte) []byte {
+			c.elect(-1)
+			previous, _, err := c.bucket.Store.Get(t.Context(), key)
+			c.must(err)
+			c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(next)))
+			c.elect(1)
+			settle(2 * time.Hour)
+			return previous
+		}
+		c.write(1, 10)
+		expired := tier.Encode(c.manifest())
+		c.write(1, 40)
+		short := tier.Encode(c.manifest())
+		c.write(1, 70)
+		c.deleteRecords(1, 20)
+		for _, outdated := range [][]byte{short, expired} {
+			current := exchange(outdated)
+			c.expectLog(1, 20, 70, 70)
+			exchange(current)
+			c.expectRecords(1, 20, "20-69:e0")
+		}
+		c.expectEvent(1, "is an outdated copy")
+	})
+}

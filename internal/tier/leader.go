@@ -68,7 +68,7 @@ func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role
 // commit replaces the manifest. After an error the write may still take effect. The next claim finds out, and its own
 // write excludes one that is still in flight.
 func (w *worker) commit(next *Manifest) error {
-	w.owned = nil
+	w.owned, next.MaxEnd = nil, max(next.MaxEnd, next.End())
 	if err := next.check(); err != nil {
 		return fmt.Errorf("refusing to write an invalid manifest: %w", err)
 	}
@@ -111,6 +111,12 @@ func (w *worker) claim() error {
 		return err
 	}
 	defer v.Release()
+	// Reconciling with an old copy would give up records that the right store still has.
+	if from := max(next.MaxEnd, v.LogStartOffset); from < v.LocalLogStartOffset {
+		return fmt.Errorf("offsets %d to %d are only in the remote tier, but %s is an outdated copy that never had "+
+			"them; check remote.log.storage.url, or give up all offsets below %d with DeleteRecords", from,
+			v.LocalLogStartOffset-1, w.m.bucket.Key(w.id, manifestName), v.LocalLogStartOffset)
+	}
 	removed, lost, err := next.reconcile(historyOf(v), w.deletionDue(c), w.readPage)
 	if err != nil {
 		return err

@@ -68,6 +68,8 @@ type Manifest struct {
 	Entries  []Entry `json:"entries,omitempty"`
 	// Epochs has the leader epochs of [LogStart, End()).
 	Epochs []epoch.Entry `json:"epochs,omitempty"`
+	// MaxEnd is the highest End() ever committed. No replica has relied on this manifest for a later offset.
+	MaxEnd int64 `json:"maxEnd"`
 	// MaxProducerID is the highest producer ID ever uploaded, or -1.
 	MaxProducerID int64 `json:"maxProducerId"`
 	// Producers is the producer snapshot at End() if the last entry is Partial.
