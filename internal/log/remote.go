@@ -252,7 +252,7 @@ type Sealed struct {
 
 // Sealed returns the rest of the segment that contains offset, which must be local. It returns nil unless that segment
 // is sealed and below the last stable offset. previous, if not nil, is an earlier result of the same leader epoch; it
-// shortens the replay for a segment without a producer snapshot.
+// shortens the replay for a segment without a producer snapshot. It syncs the segment if that is still pending.
 func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
 	if err := v.usable(); err != nil {
 		return nil, err
@@ -265,6 +265,12 @@ func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
 		return nil, nil
 	}
 	s := &Sealed{Start: offset, End: v.list.segs[i+1].base, Epochs: v.Epochs, seg: v.list.segs[i], dir: v.dir}
+	// A sole replica is elected cleanly after a power loss, and would then remove the uploaded records that it lost.
+	if v.log.RecoveryPoint() < s.End {
+		if err := v.log.flushSealed(); err != nil {
+			return nil, err
+		}
+	}
 	position, err := v.endPosition(i, offset)
 	if err != nil {
 		return nil, err

@@ -349,3 +349,33 @@ func TestOutdatedCopyOfTheStoreLosesNothing(t *testing.T) {
 		c.expectEvent(1, "is an outdated copy")
 	})
 }
+
+// The only replica is elected cleanly after a power loss, so it must still have every record that it uploaded.
+func TestUploadedRecordsSurviveAPowerLoss(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.write(1, 10)
+		c.must(c.broker(1).partition("t").log().Flush())
+		var crashed *vfs.Mem
+		disk := c.broker(1).fs
+		c.setFault(func(r storeRequest, do func() error) error {
+			if r.op == "put" && r.isSegment() {
+				crashed = disk.CrashClone(vfs.LoseUnsynced, 0)
+			}
+			return do()
+		})
+		for range 3 {
+			_, err := c.produce(1, record.BuilderOptions{})
+			c.must(err)
+		}
+		c.broker(1).partition("t").pokeTier()
+		settle(0)
+		c.expectRemote(0, 30)
+		c.setFault(nil)
+		c.broker(1).fs = crashed
+		c.restart(1, nil)
+		c.elect(1)
+		settle(5 * time.Second)
+		c.expectRecords(1, 0, "0-29:e0")
+	})
+}
