@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -87,6 +88,9 @@ func (r *Restore) restoreConfigs(ctx context.Context) error {
 		}
 		for _, name := range slices.Sorted(maps.Keys(c.Values)) {
 			if err := r.setConfig(ctx, c.Type, c.Name, map[string]string{name: c.Values[name]}); err != nil {
+				if strings.HasPrefix(name, retentionDefaults) {
+					return err // the topics would be created with another retention
+				}
 				r.Failed = append(r.Failed, err)
 			}
 		}

@@ -85,7 +85,11 @@ type RestoredTopic struct {
 	ReplicationFactor int16      `json:"replicationFactor"`
 	// Partitions is indexed by partition.
 	Partitions []RestoredPartition `json:"partitions"`
+	// Inherited has the retention settings that the topic inherited from the old brokers and now gets as its own,
+	// because the new cluster's defaults would delete more.
+	Inherited map[string]string `json:"inherited,omitempty"`
 
+	defaults    tier.Retention // of the old brokers
 	configs     map[string]string
 	leaderEpoch int32 // the first one after the restore
 }
@@ -150,7 +154,10 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 	if err := r.readOffsets(ctx); err != nil {
 		return nil, err
 	}
-	return r, r.validate(ctx)
+	if err := r.validate(ctx); err != nil {
+		return nil, err
+	}
+	return r, r.keepRetention(ctx)
 }
 
 // TieredTopics returns the definitions of the topics that have a remote log, oldest first. It fails if there are none.
@@ -254,7 +261,7 @@ func (r *Restore) chooseTopics(definitions []tier.TopicDefinition, existing kadm
 			d.ReplicationFactor = old.ReplicationFactor // a definition is not updated by reassignments
 		}
 		t := &RestoredTopic{
-			Topic: d.Name, ID: d.ID, Tiered: i >= len(r.snapshot.Topics), configs: d.Configs,
+			Topic: d.Name, ID: d.ID, Tiered: i >= len(r.snapshot.Topics), configs: d.Configs, defaults: d.Defaults,
 			ReplicationFactor: cmp.Or(max(r.o.ReplicationFactor, 0), d.ReplicationFactor),
 		}
 		for p := range d.Partitions {

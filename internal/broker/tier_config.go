@@ -39,7 +39,7 @@ func tierConfig(values config.Values, c *log.Config) tier.TopicConfig {
 
 // TierSettings returns this broker's dynamic settings of tiered storage.
 func TierSettings(image *metadata.Image, static *config.Broker, nodeID int32) tier.Settings {
-	own := Settings(image, static, nodeID)
+	own, topic := Settings(image, static, nodeID), Layers(image, static, nodeID).Topic(nil)
 	return tier.Settings{
 		Incarnation:   own.Long("remote.log.storage.incarnation"),
 		CopyRate:      own.Long("remote.log.manager.copy.max.bytes.per.second"),
@@ -48,5 +48,6 @@ func TierSettings(image *metadata.Image, static *config.Broker, nodeID int32) ti
 		FetchWait:     own.Duration("remote.fetch.max.wait.ms"),
 		LookupTimeout: own.Duration("remote.list.offsets.request.timeout.ms"),
 		SkipUploaded:  own.Bool("follower.fetch.last.tiered.offset.enable"),
+		Retention:     tier.Retention{Ms: topic.Long("retention.ms"), Bytes: topic.Long("retention.bytes")},
 	}
 }

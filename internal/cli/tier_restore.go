@@ -2,6 +2,8 @@ package cli
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -93,6 +95,10 @@ func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
 		return err
 	}
 	for _, topic := range r.Topics {
+		for _, name := range slices.Sorted(maps.Keys(topic.Inherited)) {
+			e.printLine("%s: %s=%s becomes a topic setting, because this cluster's default would delete more records",
+				topic.Topic, name, topic.Inherited[name])
+		}
 		for _, p := range topic.Partitions {
 			for _, txn := range p.Partial {
 				if txn.Committed {

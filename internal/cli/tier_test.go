@@ -262,3 +262,25 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 	}
 	n.expect("tier restore other", 0, "incarnation 1")
 }
+
+// A topic that inherited its retention keeps it in a cluster with other defaults, which would delete its records.
+func TestRestoreKeepsInheritedRetention(t *testing.T) {
+	t.Parallel()
+	store := t.TempDir()
+	old := startTiered(t, store, "log.retention.hours=-1")
+	old.expect(createOrders, 0)
+	lastYear := &kgo.Record{Key: []byte("a"), Value: make([]byte, 900), Timestamp: time.Now().AddDate(-1, 0, 0)}
+	old.must(old.client().ProduceSync(t.Context(), lastYear).FirstErr())
+	old.send(old.client(), "b", "c")
+	old.await("tier verify", 0, "orders 0 0-1")
+	old.Stop()
+
+	n := startTiered(t, store)
+	out := n.expect("tier restore orders", 0)
+	n.send(n.client(), "d", "e")
+	n.await("tier verify", 0, "-2 ") // retention precedes this upload
+	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b d e")
+	if !strings.Contains(out, "retention.ms=-1") || strings.Contains(out, "retention.bytes") {
+		t.Errorf("the restore printed:\n%s", out)
+	}
+}

@@ -199,9 +199,17 @@ type TopicDefinition struct {
 	Partitions        int32             `json:"partitions"`
 	ReplicationFactor int16             `json:"replicationFactor"`
 	Configs           map[string]string `json:"configs"` // the topic's overrides
+	// Defaults is the retention that applied unless Configs overrides it. It is zero in a snapshot.
+	Defaults Retention `json:"defaults,omitzero"`
 	// Incarnation and MetadataOffset order the versions of a definition.
 	Incarnation    int64 `json:"incarnation"`
 	MetadataOffset int64 `json:"metadataOffset"`
+}
+
+// Retention holds retention.ms and retention.bytes. A negative value is no limit.
+type Retention struct {
+	Ms    int64 `json:"ms"`
+	Bytes int64 `json:"bytes"`
 }
 
 // deletionMarker is the document that commits the deletion of a topic's objects.

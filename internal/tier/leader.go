@@ -237,7 +237,7 @@ func (w *worker) expire() error {
 			tail = append(tail, Entry{End: s.EndOffset, Size: s.Size, MaxTimestamp: s.LargestTimestamp, Uploaded: now})
 			size += s.Size
 		}
-		retained, err := next.retainedStart(retention{c.RetentionMs, c.RetentionBytes}, now, tail, size, w.readPage)
+		retained, err := next.retainedStart(Retention{c.RetentionMs, c.RetentionBytes}, now, tail, size, w.readPage)
 		if err != nil {
 			return err
 		}

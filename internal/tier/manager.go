@@ -36,6 +36,8 @@ type Settings struct {
 	FetchWait, LookupTimeout time.Duration
 	// SkipUploaded starts an empty follower after the last uploaded record (KIP-1023).
 	SkipUploaded bool
+	// Retention is what a topic without overrides inherits from this broker.
+	Retention Retention
 }
 
 // Options configure a Manager. All fields are required.
@@ -132,12 +134,13 @@ func (m *Manager) Close() {
 // Apply takes the settings and topics of img, and starts deleting the objects of the topics that are no longer in it.
 // delta is the change that led to img, or nil.
 func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
-	previous := m.image.Swap(img)
+	previous := m.image.Load()
 	everything := delta == nil || delta.Base() != previous
 	if everything || len(delta.Configs) > 0 {
 		m.settings.Store(new(m.o.Settings(img)))
 		m.chunks.resize()
 	}
+	m.image.Store(img) // after the settings, so that no definition has its offset and earlier settings
 	if !everything {
 		for id, change := range delta.Topics {
 			if change.Removed {

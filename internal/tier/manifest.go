@@ -301,13 +301,10 @@ func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, lo
 	return offsetRange{common, r.End}, lost, nil
 }
 
-// retention holds retention.ms and retention.bytes. A negative value is no limit.
-type retention struct{ ms, bytes int64 }
-
 // retainedStart returns the log start offset that retention allows. tail has the sealed local segments above End(),
 // and tailSize is the size of all local batches above End(), so that each offset counts once.
 func (m *Manifest) retainedStart(
-	limit retention, nowMs int64, tail []Entry, tailSize int64, read pageReader,
+	limit Retention, nowMs int64, tail []Entry, tailSize int64, read pageReader,
 ) (int64, error) {
 	start, size := m.LogStart, m.Size()+tailSize
 	// drop advances start over the entries that have expired, and reports whether all have.
@@ -317,14 +314,14 @@ func (m *Manifest) retainedStart(
 			if e.MaxTimestamp < 0 {
 				age = nowMs - e.Uploaded
 			}
-			if (limit.bytes < 0 || size-e.Size < limit.bytes) && (limit.ms < 0 || age <= limit.ms) {
+			if (limit.Bytes < 0 || size-e.Size < limit.Bytes) && (limit.Ms < 0 || age <= limit.Ms) {
 				return false
 			}
 			start, size = e.End, size-e.Size
 		}
 		return true
 	}
-	if limit.ms < 0 && (limit.bytes < 0 || size < limit.bytes) {
+	if limit.Ms < 0 && (limit.Bytes < 0 || size < limit.Bytes) {
 		return start, nil
 	}
 	for _, page := range m.Pages {

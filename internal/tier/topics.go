@@ -26,7 +26,7 @@ type storedDefinition struct {
 // sameAs ignores the metadata offset. The replication factor varies during a reassignment, so it is ignored too.
 func (t *TopicDefinition) sameAs(o *TopicDefinition) bool {
 	return t.Name == o.Name && t.Partitions == o.Partitions && t.Incarnation == o.Incarnation &&
-		maps.Equal(t.Configs, o.Configs)
+		t.Defaults == o.Defaults && maps.Equal(t.Configs, o.Configs)
 }
 
 // defineTopic stores the current definition of a topic, unless the store has the same or a newer one.
@@ -50,7 +50,7 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 	want := TopicDefinition{
 		ID: id, Name: topic.Name, Partitions: int32(topic.NumPartitions()), Incarnation: m.Settings().Incarnation,
 		Configs:        img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name}),
-		MetadataOffset: img.Offset(),
+		MetadataOffset: img.Offset(), Defaults: m.Settings().Retention,
 	}
 	if stored.sameAs(&want) {
 		return nil
