@@ -142,7 +142,7 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 	}); len(definitions) == 0 {
 		return nil, errNotLost
 	}
-	if err := r.chooseSnapshot(ctx, definitions); err != nil {
+	if err := r.chooseSnapshot(ctx, definitions, existing); err != nil {
 		return nil, err
 	}
 	if err := r.chooseTopics(definitions, existing); err != nil {
@@ -206,24 +206,36 @@ func (r *Restore) clusterIncarnation(ctx context.Context) (incarnation int64, er
 }
 
 // chooseSnapshot selects the newest snapshot of a cluster that had one of the topics to restore. That excludes the
-// snapshots that this cluster has written since the loss, unless it is already restored in part.
-func (r *Restore) chooseSnapshot(ctx context.Context, definitions []tier.TopicDefinition) error {
+// snapshots that this cluster has written since the loss.
+func (r *Restore) chooseSnapshot(
+	ctx context.Context, definitions []tier.TopicDefinition, existing kadm.TopicDetails,
+) error {
 	all, err := r.bucket.Snapshots(ctx)
 	if err != nil {
 		return err
 	}
 	wanted := map[kafka.UUID]bool{}
 	for _, d := range definitions {
-		wanted[d.ID] = true
+		// A topic that exists without the leader epoch of a restore was created in this cluster.
+		t := existing[d.Name]
+		wanted[d.ID] = kafka.UUID(t.ID) != d.ID || t.Partitions[0].LeaderEpoch >= epochStep
 	}
 	var names []string
+	var earlier *tier.Snapshot
 	for _, s := range all {
 		suitable := s.Incarnation < r.Incarnation &&
 			slices.ContainsFunc(s.Topics, func(t tier.TopicDefinition) bool { return wanted[t.ID] })
 		if names = append(names, s.Name); r.snapshot == nil &&
 			(s.Name == r.o.Snapshot || r.o.Snapshot == "" && suitable) {
 			r.snapshot, r.Snapshot, r.SnapshotTime = s, s.Name, s.Time
+		} else if earlier == nil && r.o.Snapshot == "" && suitable && s.Incarnation < r.snapshot.Incarnation {
+			earlier = s
 		}
+	}
+	if earlier != nil {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("snapshot %s is of a cluster that was itself restored; if that "+
+			"restore was partial or interrupted, pass --snapshot %s to get the original ACLs and offsets",
+			r.Snapshot, earlier.Name))
 	}
 	switch {
 	case r.snapshot == nil && r.o.Snapshot != "":

@@ -284,3 +284,20 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 		t.Errorf("the restore printed:\n%s", out)
 	}
 }
+
+// A restore that continues an earlier one uses the lost cluster's snapshot, not one that the new cluster wrote.
+func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
+	t.Parallel()
+	store, old := lostCluster(t)
+	old.Stop()
+	n := startTiered(t, store)
+	n.expect("topic create early -c remote.storage.enable=true", 0)
+	n.await("tier verify", 0, "1 topic, 0 ACLs")
+	n.expect("tier restore orders", 0)
+	n.expect("tier restore --all --dry-run", 0, "4 ACLs, 1 quota")
+
+	// The partly restored cluster is discarded. Its snapshot is the newest, but has no ACLs.
+	n.await("tier verify", 0, "2 topics, 0 ACLs")
+	n.Stop()
+	startTiered(t, store).expect("tier restore --all --dry-run", 0, "0 ACLs", "pass --snapshot 0-")
+}
