@@ -334,6 +334,9 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 					metadata.LevelCordonedDirs)
 			}
 		}
+		if resource.Name == "" {
+			err = o.checkStoreIncarnation(after)
+		}
 	}
 	if err == nil {
 		err = checkSupported(resource.Type, o.img.Config(resource), after)
