@@ -85,7 +85,11 @@ type RestoredTopic struct {
 	ReplicationFactor int16      `json:"replicationFactor"`
 	// Partitions is indexed by partition.
 	Partitions []RestoredPartition `json:"partitions"`
+	// Inherited has the retention settings that the topic inherited from the old brokers and now gets as its own,
+	// because the new cluster's defaults would delete more.
+	Inherited map[string]string `json:"inherited,omitempty"`
 
+	defaults    tier.Retention // of the old brokers
 	configs     map[string]string
 	leaderEpoch int32 // the first one after the restore
 }
@@ -138,7 +142,7 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 	}); len(definitions) == 0 {
 		return nil, errNotLost
 	}
-	if err := r.chooseSnapshot(ctx, definitions); err != nil {
+	if err := r.chooseSnapshot(ctx, definitions, existing); err != nil {
 		return nil, err
 	}
 	if err := r.chooseTopics(definitions, existing); err != nil {
@@ -150,7 +154,10 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 	if err := r.readOffsets(ctx); err != nil {
 		return nil, err
 	}
-	return r, r.validate(ctx)
+	if err := r.validate(ctx); err != nil {
+		return nil, err
+	}
+	return r, r.keepRetention(ctx)
 }
 
 // TieredTopics returns the definitions of the topics that have a remote log, oldest first. It fails if there are none.
@@ -199,24 +206,36 @@ func (r *Restore) clusterIncarnation(ctx context.Context) (incarnation int64, er
 }
 
 // chooseSnapshot selects the newest snapshot of a cluster that had one of the topics to restore. That excludes the
-// snapshots that this cluster has written since the loss, unless it is already restored in part.
-func (r *Restore) chooseSnapshot(ctx context.Context, definitions []tier.TopicDefinition) error {
+// snapshots that this cluster has written since the loss.
+func (r *Restore) chooseSnapshot(
+	ctx context.Context, definitions []tier.TopicDefinition, existing kadm.TopicDetails,
+) error {
 	all, err := r.bucket.Snapshots(ctx)
 	if err != nil {
 		return err
 	}
 	wanted := map[kafka.UUID]bool{}
 	for _, d := range definitions {
-		wanted[d.ID] = true
+		// A topic that exists without the leader epoch of a restore was created in this cluster.
+		t := existing[d.Name]
+		wanted[d.ID] = kafka.UUID(t.ID) != d.ID || t.Partitions[0].LeaderEpoch >= epochStep
 	}
 	var names []string
+	var earlier *tier.Snapshot
 	for _, s := range all {
 		suitable := s.Incarnation < r.Incarnation &&
 			slices.ContainsFunc(s.Topics, func(t tier.TopicDefinition) bool { return wanted[t.ID] })
 		if names = append(names, s.Name); r.snapshot == nil &&
 			(s.Name == r.o.Snapshot || r.o.Snapshot == "" && suitable) {
 			r.snapshot, r.Snapshot, r.SnapshotTime = s, s.Name, s.Time
+		} else if earlier == nil && r.o.Snapshot == "" && suitable && s.Incarnation < r.snapshot.Incarnation {
+			earlier = s
 		}
+	}
+	if earlier != nil {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("snapshot %s is of a cluster that was itself restored; if that "+
+			"restore was partial or interrupted, pass --snapshot %s to get the original ACLs and offsets",
+			r.Snapshot, earlier.Name))
 	}
 	switch {
 	case r.snapshot == nil && r.o.Snapshot != "":
@@ -254,7 +273,7 @@ func (r *Restore) chooseTopics(definitions []tier.TopicDefinition, existing kadm
 			d.ReplicationFactor = old.ReplicationFactor // a definition is not updated by reassignments
 		}
 		t := &RestoredTopic{
-			Topic: d.Name, ID: d.ID, Tiered: i >= len(r.snapshot.Topics), configs: d.Configs,
+			Topic: d.Name, ID: d.ID, Tiered: i >= len(r.snapshot.Topics), configs: d.Configs, defaults: d.Defaults,
 			ReplicationFactor: cmp.Or(max(r.o.ReplicationFactor, 0), d.ReplicationFactor),
 		}
 		for p := range d.Partitions {

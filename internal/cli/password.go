@@ -51,7 +51,7 @@ func (e *env) promptPassword(ctx context.Context, terminal *os.File, prompt stri
 	if err != nil {
 		return "", err
 	}
-	defer term.Restore(int(terminal.Fd()), state)
+	defer func() { _ = term.Restore(int(terminal.Fd()), state) }() // fails only if the terminal is gone
 	password, err := term.NewTerminal(struct {
 		io.Reader
 		io.Writer

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"net"
 	"slices"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -128,14 +126,6 @@ func prepareTransactionalID(t *testing.T, request func(kmsg.Request) kmsg.Respon
 		}
 	}
 	t.Fatal("the transaction coordinator did not come up")
-}
-
-func oneBatch() []byte {
-	b := record.NewBuilder(record.BuilderOptions{})
-	if err := b.Append(time.Now().UnixMilli(), nil, []byte("v"), nil); err != nil {
-		panic(fmt.Sprintf("building a batch: %v", err))
-	}
-	return b.Bytes()
 }
 
 // Reading buffered events needs Read on the event topic. A malformed request gets INVALID_REQUEST.

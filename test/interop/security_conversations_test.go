@@ -204,6 +204,7 @@ func (c *conversation) login(version int16, l login) {
 			challenge, ok = c.authenticate(string(message))
 		} else if done { // the last message of GSSAPI has no reply
 			_, err = c.conn.Write(kbin.AppendBytes(nil, message))
+			c.n.must(err)
 		} else {
 			challenge, ok = c.exchange(kbin.AppendBytes(nil, message))
 		}
