@@ -144,11 +144,13 @@ func (r *report) add(of row, figures []figure) {
 // markdown writes one table per section. Ratios that miss their target are bold.
 func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
-	for _, section := range []string{
-		sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess,
-		sectionReplicated, sectionPauses, sectionCluster, sectionGroups, sectionQuota,
-		sectionTierRead, sectionTierUpload, sectionTierReplica, sectionTierStart,
-	} {
+	var sections []string
+	for _, row := range r.Rows {
+		if !slices.Contains(sections, row.Section) {
+			sections = append(sections, row.Section)
+		}
+	}
+	for _, section := range sections {
 		var rows []rowReport
 		var columns []figure
 		for _, row := range r.Rows {
@@ -161,9 +163,6 @@ func (r *report) markdown(w io.Writer) {
 					columns = append(columns, f)
 				}
 			}
-		}
-		if len(rows) == 0 {
-			continue
 		}
 		fmt.Fprintf(w, "\n### %s\n\n|  |", section)
 		for _, c := range columns {
@@ -198,7 +197,7 @@ func (r *report) markdown(w io.Writer) {
 
 func (f figure) cells(w io.Writer) {
 	if len(f.Kafka) == 0 {
-		fmt.Fprintf(w, " %s | |", format(median(f.Stele)))
+		fmt.Fprintf(w, " %s | |", f.mark(format(median(f.Stele))))
 		return
 	}
 	fmt.Fprintf(w, " %s, %s |", format(median(f.Stele)), format(median(f.Kafka)))
@@ -206,15 +205,20 @@ func (f figure) cells(w io.Writer) {
 		fmt.Fprint(w, " |")
 		return
 	}
-	ratio := fmt.Sprintf("%.2f", f.Ratio)
-	if f.Met != nil && !*f.Met {
-		ratio = "**" + ratio + "**"
-	}
+	ratio := f.mark(fmt.Sprintf("%.2f", f.Ratio))
 	if f.Low == f.High {
 		fmt.Fprintf(w, " %s |", ratio)
 		return
 	}
 	fmt.Fprintf(w, " %s (%.2f to %.2f) |", ratio, f.Low, f.High)
+}
+
+// mark makes text bold if the figure misses its target.
+func (f figure) mark(text string) string {
+	if f.Met != nil && !*f.Met {
+		return "**" + text + "**"
+	}
+	return text
 }
 
 func format(v float64) string {

@@ -386,6 +386,36 @@ func TestOutdatedCopyOfTheStoreLosesNothing(t *testing.T) {
 	})
 }
 
+// An empty leader that was given the wrong store restarts the log. The right store keeps its records afterwards.
+func TestEmptyLeaderWithTheWrongStoreLosesNothing(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 50)
+		c.restart(1, wipe)
+		c.setFault(func(r storeRequest, do func() error) error {
+			if r.op == "get" && r.name == "manifest" {
+				return tier.ErrNotFound
+			}
+			return do()
+		})
+		c.elect(1)
+		settle(5 * time.Second)
+		c.write(1, 10)
+		c.setFault(nil)
+		for _, elect := range []func(int32){c.elect, c.electUncleanly} {
+			c.restart(1, nil)
+			elect(1)
+			settle(2 * time.Hour)
+			c.expectRemote(0, 50)
+		}
+		c.expectEvent(1, "restarted the log at 0")
+
+		c.restart(1, wipe)
+		c.elect(1)
+		settle(5 * time.Second)
+		c.expectRecords(1, 0, "0-49:e0")
+	})
+}
+
 // The only replica is elected cleanly after a power loss, so it must still have every record that it uploaded.
 func TestUploadedRecordsSurviveAPowerLoss(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {

@@ -58,9 +58,28 @@ func (w *worker) acquire() (*Manifest, error) {
 		return nil, fmt.Errorf("%w: leader epoch %d of incarnation %d; this leader has epoch %d of incarnation %d",
 			ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
 	}
+	if err := w.checkNotBypassed(m); err != nil {
+		return nil, err
+	}
 	m = m.next()
 	m.Owner = w.owner()
 	return m, nil
+}
+
+// checkNotBypassed fails if a leader started this log at offset 0 without claiming m. An empty leader does that only
+// if it looked in another store, and a claim would then delete the whole remote log.
+func (w *worker) checkNotBypassed(m *Manifest) error {
+	h, err := w.history()
+	if err != nil {
+		return err
+	}
+	first, ok := h.epochs.Earliest()
+	if !w.enabled || !ok || first.StartOffset > 0 || first.Epoch <= m.Owner.LeaderEpoch || m.End() == m.LogStart {
+		return nil
+	}
+	return fmt.Errorf("%s has offsets %d to %d, but the leader of epoch %d did not find it and restarted the log at 0; "+
+		"to keep the remote records, stop the brokers with a replica and remove the partition's directories; to keep "+
+		"the local ones, delete that object", w.m.bucket.Key(w.id, manifestName), m.LogStart, m.End()-1, first.Epoch)
 }
 
 func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role.LeaderEpoch} }
