@@ -76,6 +76,9 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 			[]string{
 				"remote.log.storage.url", "remote.log.storage.incarnation",
 				"remote.log.manager.orphan.check.interval.ms",
+				"remote.log.storage.s3.endpoint", "remote.log.storage.s3.region", "remote.log.storage.s3.sse",
+				"remote.log.storage.s3.sse.kms.key.id", "remote.log.storage.snapshot.interval.ms",
+				"remote.log.storage.snapshot.credentials.enable",
 				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
