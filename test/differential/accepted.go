@@ -190,9 +190,9 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 32 && f.brokerResource() && slices.Contains(ownDefaults, f.eitherText("Name"))
 		}},
-	{"read-only-settings", "listeners, listener.security.protocol.map, config.providers and num.recovery.threads.per.data.dir are described as read-only", "Stele applies them only at startup, so it rejects a dynamic change", always,
+	{"read-only-settings", "listeners, listener.security.protocol.map, sasl.mechanism.inter.broker.protocol, config.providers and num.recovery.threads.per.data.dir are described as read-only", "Stele applies them only at startup, so it rejects a dynamic change", always,
 		func(f Finding) bool {
-			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
+			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "sasl.mechanism.inter.broker.protocol", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
 		}},
 	{"inactive-settings", "Kafka accepts settings of share groups and streams groups; Stele returns INVALID_CONFIG", "These settings would have no effect", always,
 		func(f Finding) bool {
