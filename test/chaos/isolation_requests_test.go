@@ -53,6 +53,8 @@ var hostileRequests = map[kmsg.Key][]fields{
 	kmsg.DeleteRecords:        {{}},
 	kmsg.DescribeProducers:    {{}},
 	kmsg.ApiVersions:          {{"ClientSoftwareName": longName, "ClientSoftwareVersion": "#"}},
+	kmsg.SASLHandshake:        {{"Mechanism": longName}},
+	kmsg.SASLAuthenticate:     {{"SASLAuthBytes": make([]byte, 800_000)}},
 	kmsg.DescribeCluster:      {{}},
 	kmsg.DescribeLogDirs:      {{}, {"Topics": nil}},
 	kmsg.AlterReplicaLogDirs:  {{"Dir": "/missing"}},

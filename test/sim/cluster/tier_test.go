@@ -338,6 +338,12 @@ func (c storeClient) List(ctx context.Context, prefix string, visit func(tier.Ob
 }
 
 func (c storeClient) Delete(ctx context.Context, keys []string) error {
+	// Learn of a topic's deletion now: every controller may be down when the request arrives.
+	c.w.mu.Lock()
+	if err := c.w.decided.follow(); err != nil {
+		c.w.failLocked(err)
+	}
+	c.w.mu.Unlock()
 	return c.request(ctx, true, func() error {
 		for _, key := range keys {
 			p, name := c.partitionOf(key), filepath.Base(key)
