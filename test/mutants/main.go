@@ -158,7 +158,11 @@ func (m mutant) check() error {
 		cmd := goTest("-overlay", m.overlay, "-timeout=5m", pkg) // some mutants make a test hang
 		if pkg == "./test/sim/cluster" {
 			// The default seeds are too few for rare faults. -failfast stops at the first failing seed.
-			cmd = goTest("-overlay", m.overlay, "-timeout=1h", "-skip=^TestConsumer", pkg)
+			filter := "-skip=^TestConsumer|^TestTierSim"
+			if strings.HasPrefix(m.name, "tier-") {
+				filter = "-run=^TestTierSim" // the other simulators have no tiered topics
+			}
+			cmd = goTest("-overlay", m.overlay, "-timeout=1h", filter, pkg)
 			cmd.Env = append(cmd.Env, "SEEDS=200")
 		}
 		output, err := cmd.CombinedOutput()
