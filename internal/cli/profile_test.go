@@ -29,16 +29,18 @@ func TestProfilesSelectAClusterAndHideSecrets(t *testing.T) {
 		}
 		return r.out + r.err
 	}
-	const secret, nowhere = `s3"cr\et`, "127.0.0.1:1"
+	// The output contains random directory names and ports, so the secrets share a prefix that those cannot contain.
+	const prefix, nowhere = "hush!", "127.0.0.1:1"
+	const secret = prefix + `"cr\et`
 	printed := must("", "profile", "create", "local", "-b", sharedNode(t)) +
 		must(secret+"\n", "profile", "create", "far", "-b", nowhere, "--tls", "--user", "ann",
-			"--set", "ssl.key.password=s3")
+			"--set", "ssl.key.password="+prefix)
 	if info, err := os.Stat(filepath.Join(dir, "profiles", "far.properties")); err != nil || info.Mode() != 0o600 {
 		t.Errorf("%v %v", info, err)
 	}
 	printed += must("", "profile", "use", "local") + must("", "profile", "list") + must("", "profile", "show", "far") +
 		must("", "profile", "list", "-o", "json")
-	if strings.Contains(printed, "s3") || !strings.Contains(printed, "SASL_SSL") || !strings.Contains(printed, "ann") {
+	if strings.Contains(printed, prefix) || !strings.Contains(printed, "SASL_SSL") || !strings.Contains(printed, "ann") {
 		t.Error(printed)
 	}
 
