@@ -159,6 +159,7 @@ func (l *leaderEndpoint) handleResponse(response *kmsg.FetchResponse) ([]replica
 				TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset,
 				Records: p.RecordBatches,
 			}
+			f.Removal.End, f.Removal.ID = wire.Removal(p)
 			f.Err = followError(p.ErrorCode)
 			if f.Diverging = p.DivergingEpoch.Epoch >= 0; f.Diverging {
 				f.DivergingEpoch = core.OffsetAndEpoch{

@@ -12,18 +12,19 @@ import (
 // memoryPartition is a partition of an internal topic in memory, whose high
 // watermark and failures a test controls.
 type memoryPartition struct {
-	mu       sync.Mutex
-	batches  []record.Batch
-	end, hw  int64
-	held     bool  // freezes the high watermark until release
-	reject   error // returned by subsequent appends
-	watchers map[int]func()
-	next     int
-	limit    int
-	slow     chan struct{} // unless nil, a scan waits for it
-	looks    int           // HighWatermark calls since the last hold
-	guarded  bool          // transactions are to be verified
-	guards   int           // appends that came with a guard
+	mu         sync.Mutex
+	batches    []record.Batch
+	end, hw    int64
+	held       bool  // freezes the high watermark until release
+	reject     error // returned by subsequent appends
+	watchers   map[int]func()
+	next       int
+	limit      int
+	slow       chan struct{} // unless nil, a scan waits for it
+	unreadable error         // returned by scans
+	looks      int           // HighWatermark calls since the last hold
+	guarded    bool          // transactions are to be verified
+	guards     int           // appends that came with a guard
 }
 
 func newMemoryPartition() *memoryPartition {
@@ -101,8 +102,11 @@ func (p *memoryPartition) Scan(fn func(record.Batch) error) (int64, error) {
 		<-p.slow
 	}
 	p.mu.Lock()
-	batches, end := slices.Clone(p.batches), p.end
+	batches, end, err := slices.Clone(p.batches), p.end, p.unreadable
 	p.mu.Unlock()
+	if err != nil {
+		return 0, err
+	}
 	for _, b := range batches {
 		if err := fn(b); err != nil {
 			return 0, err

@@ -313,6 +313,43 @@ func TestG056_loading(t *testing.T) {
 	})
 }
 
+func TestAFailedLoadIsRetriedInTheSameLeaderEpoch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newMemoryPartition()
+		p.unreadable = errors.New("too many open files")
+		r := newTestRuntime(p)
+		defer r.Close()
+		<-time.After(time.Hour)
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, ErrLoading) {
+			t.Errorf("while the log is unreadable: %v", err)
+		}
+		p.mu.Lock()
+		p.unreadable = nil
+		p.mu.Unlock()
+		<-time.After(maxLoadPause + time.Second)
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil {
+			t.Errorf("afterwards: %v", err)
+		}
+	})
+}
+
+func TestACorruptRecordMakesItsShardUnavailable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newMemoryPartition()
+		b := record.NewBuilder(record.BuilderOptions{})
+		if err := b.Append(0, []byte{0, 1, 0}, []byte{0}, nil); err != nil { // a truncated offset commit
+			t.Fatal(err)
+		}
+		p.appendLocked(b.Bytes(), 0)
+		r := newTestRuntime(p)
+		defer r.Close()
+		synctest.Wait()
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, group.ErrNotCoordinator) {
+			t.Error(err)
+		}
+	})
+}
+
 // A splittable write spans batches; an atomic write above the batch limit is rejected without side effects.
 func TestWritesLargerThanABatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
@@ -17,7 +18,13 @@ import (
 const (
 	queueLength = 1024 // queued events per shard; further senders block
 
+	// Exponential backoff after a failed load.
+	loadPause    = 100 * time.Millisecond
+	maxLoadPause = 30 * time.Second
 )
+
+// errReplay marks a load that failed on a record, which a retry would read again.
+var errReplay = errors.New("cannot replay a record")
 
 // runner owns one shard and the goroutine that drives it.
 type runner[S machine[R], R any] struct {
@@ -161,7 +168,7 @@ func (r *runner[S, R]) run(ctx context.Context) {
 	}()
 	for ctx.Err() == nil {
 		r.setStatus(loading)
-		loaded, err := r.load(ctx)
+		loaded, err := r.loadWithRetries(ctx)
 		if err != nil {
 			if ctx.Err() == nil {
 				r.logger.Error("coordinator partition failed to load; it is unavailable until the next leader epoch",
@@ -181,6 +188,24 @@ func (r *runner[S, R]) run(ctx context.Context) {
 		r.unload(cause)
 		if ctx.Err() == nil {
 			r.logger.Warn("reloading coordinator partition", "leaderEpoch", r.epoch, "cause", cause)
+		}
+	}
+}
+
+// loadWithRetries is like load, but retries after errors of the log, which may be temporary. It returns an error only if
+// ctx is done or a record is corrupt.
+func (r *runner[S, R]) loadWithRetries(ctx context.Context) (loaded func(S) shard.Effects[R], err error) {
+	for tries := 0; ; tries++ {
+		if loaded, err = r.load(ctx); err == nil || ctx.Err() != nil || errors.Is(err, errReplay) {
+			return loaded, err
+		}
+		pause := backoff.After(tries, loadPause, maxLoadPause)
+		r.logger.Warn("coordinator partition failed to load; retrying", "leaderEpoch", r.epoch, "retryIn", pause,
+			"cause", err)
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(pause):
 		}
 	}
 }
@@ -213,8 +238,10 @@ func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R
 			r.shard.Committed(b.NextOffset())
 		}
 		n, err := r.replayBatch(b, seen)
-		records += n
-		return err
+		if records += n; err != nil {
+			return fmt.Errorf("%w: %w", errReplay, err)
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, err

@@ -196,6 +196,26 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 	})
 }
 
+func TestAMarkerWaitsForALeaderlessPartition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &leaders{}
+		tx := newTestTransactions(t, newMemoryPartition(), l, 8)
+		defer tx.Close()
+		tx.image.Store(imageOf(t, 1, -1))
+		mustAddAndEnd(t, tx, "tx", mustInit(t, tx, "tx"), both()...)
+		<-time.After(10 * time.Second)
+		if got, state := l.taken(), stateOf(t, tx, "tx"); len(got) != 1 || state != "PrepareCommit" {
+			t.Errorf("without a leader: %q, state %s", got, state)
+		}
+		tx.image.Store(imageOf(t, 1, 2))
+		<-time.After(2 * maxMarkerPause)
+		if got, state := l.taken(), stateOf(t, tx, "tx"); !slices.Equal(got, []string{"2: (4000,1) epoch 8 t-1"}) ||
+			state != "CompleteCommit" {
+			t.Errorf("after the election: %q, state %s", got, state)
+		}
+	})
+}
+
 // A new coordinator resumes prepared transactions in its own epoch, after its log is replicated.
 func TestT027_next_coordinator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

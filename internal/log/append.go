@@ -142,6 +142,9 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 			LogStartOffset: l.logStart, Duplicate: true, MaxTimestamp: duplicate.Timestamp,
 			Held: l.held(duplicate.LastOffset), Throttle: info.Throttle}, nil
 	}
+	if err := l.endCopy(); err != nil {
+		return AppendInfo{}, err
+	}
 	batch.SetBaseOffset(l.leo)
 	batch.SetPartitionLeaderEpoch(leaderEpoch)
 	l.batches = append(l.batches[:0], describeBatch(batch, 0))

@@ -268,7 +268,7 @@ func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool)
 // cleanGroup compacts the segments [group[0], group[1]) into new segments and swaps them in.
 func (c *cleaning) cleanGroup(group [2]int) error {
 	old := c.view.list.segs[group[0]:group[1]]
-	c.filter.producers = c.l.lastOfProducers()
+	c.filter.producers, c.filter.removable, c.filter.removed = c.l.lastOfProducers(), c.l.removableBelow(), 0
 	w := &cleanedWriter{l: c.l, dir: c.dir, limit: math.MaxInt32}
 	defer w.close()
 	if err := w.next(old[0].base); err != nil {
@@ -494,6 +494,13 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	at := slices.Index(l.list.segs, old[0])
 	if at < 0 || at+len(old) >= len(l.list.segs) || !slices.Equal(l.list.segs[at:at+len(old)], old) {
 		return errCleanAborted // retention deleted a segment concurrently
+	}
+	removal := l.removal // saved even if unchanged: a compacted log without the file counts as Kafka's
+	if c.filter.removed > 0 {
+		removal = newRemoval(max(removal.End, c.filter.removed))
+	}
+	if err := l.saveRemoval(removal); err != nil {
+		return err
 	}
 	vfs.Failpoint("cleaned-written")
 	if err := l.renameCleaned(w.done, cleanedSuffix, swapSuffix); err != nil {

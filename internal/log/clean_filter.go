@@ -111,6 +111,8 @@ type filter struct {
 	nowMs       int64
 	retentionMs int64 // delete.retention.ms
 	uncleanable int64 // first uncleanable offset
+	removable   int64 // tombstones and markers at or above this offset are kept, even if expired
+	removed     int64 // offset after the last batch that lost a tombstone or marker; 0 if none
 
 	keep  []bool // scratch: whether to keep each record
 	built []byte // scratch buffer for rebuilt batches
@@ -124,11 +126,14 @@ func (f *filter) apply(b record.Batch) (out record.Batch, entry index.TxnEntry, 
 		if err != nil {
 			return nil, entry, false, err
 		}
-		horizon, set := b.DeleteHorizon()
+		_, set := b.DeleteHorizon()
 		switch {
 		case !empty:
 			return b, entry, indexed, nil
-		case b.Count() == 0 || set && horizon <= f.nowMs:
+		case b.Count() == 0:
+			return f.emptied(b), entry, false, nil
+		case f.expired(b):
+			f.removed = b.NextOffset()
 			return f.emptied(b), entry, false, nil
 		case set:
 			return b, entry, false, nil
@@ -189,16 +194,25 @@ func (f *filter) lastOfItsProducer(b record.Batch) bool {
 	return b.IsControl() && b.ProducerEpoch() == last.epoch
 }
 
+// expired reports whether the tombstones or the marker in b may be removed.
+func (f *filter) expired(b record.Batch) bool {
+	horizon, set := b.DeleteHorizon()
+	return set && horizon <= f.nowMs && b.LastOffset() < f.removable
+}
+
 // decide fills f.keep for the records of b.
 func (f *filter) decide(b record.Batch) (kept int, tombstones bool, err error) {
-	horizon, set := b.DeleteHorizon()
-	expired := set && f.nowMs >= horizon
+	expired := f.expired(b)
 	f.keep = f.keep[:0]
 	for r, err := range b.Keys() {
 		if err != nil {
 			return 0, false, err
 		}
-		keep := r.Offset > f.keys.latest || r.Key != nil && !f.keys.newer(r.Key, r.Offset) && (!r.Tombstone || !expired)
+		mapped := r.Offset <= f.keys.latest
+		keep := !mapped || r.Key != nil && !f.keys.newer(r.Key, r.Offset)
+		if keep && mapped && r.Tombstone && expired {
+			keep, f.removed = false, b.NextOffset()
+		}
 		f.keep = append(f.keep, keep)
 		if keep {
 			kept++

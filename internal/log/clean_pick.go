@@ -98,3 +98,10 @@ func (l *Log) segmentMaxTimestamp(v *View, i int) int64 {
 	}
 	return info.ModTime().UnixMilli()
 }
+
+// CompactedTo returns an offset below which compaction may have removed records.
+func (l *Log) CompactedTo() int64 {
+	v := l.View()
+	defer v.Release()
+	return max(l.cleanedTo.Load(), v.Removal.End)
+}

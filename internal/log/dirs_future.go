@@ -242,6 +242,9 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, future *Log, to *logDir, h
 	v := future.View()
 	start, end := v.LogStartOffset, v.EndOffset
 	v.Release()
+	// The future log has not seen the batches below the log start offset. Close stores their producers in a snapshot.
+	producers := old.cloneProducers()
+	future.replaceProducers(producers.Clone())
 	if err := future.Flush(); err != nil {
 		return nil, failed("flush future log of "+tp.String(), err)
 	}
@@ -283,9 +286,7 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, future *Log, to *logDir, h
 	if err != nil {
 		return nil, failed("open future log of "+tp.String(), err)
 	}
-	old.mu.Lock()
-	l.producers.KeepBatches(&old.producers) // a snapshot has only the last of five retriable batches
-	old.mu.Unlock()
+	l.replaceProducers(producers) // a snapshot has only the last of five retriable batches
 	l.SetHighWatermark(hw)
 	return l, nil
 }

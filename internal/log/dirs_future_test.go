@@ -44,6 +44,42 @@ func TestRetriesAreRecognisedAfterAMove(t *testing.T) {
 	}
 }
 
+// P11: a producer whose batches are all below the log start offset continues its sequence, and its retry is detected.
+func TestProducersBelowTheLogStartSurviveAMoveAndATruncation(t *testing.T) {
+	for name, change := range map[string]func(*broker, *Log) *Log{
+		"move": func(b *broker, l *Log) *Log { return b.move(l, "/d2") },
+		"move and kill": func(b *broker, l *Log) *Log {
+			b.move(l, "/d2")
+			return b.kill(vfs.LoseNothing).start().dirs.Logs()[0]
+		},
+		"truncation": func(b *broker, l *Log) *Log {
+			if err := l.TruncateTo(4, "test"); err != nil {
+				t.Fatal(err)
+			}
+			return l
+		},
+	} {
+		b := newBroker(t, "/d1", "/d2").start()
+		l := b.create("t", 0, Config{})
+		must(l.AppendAsLeader(idempotent(7, 0, 0, 2, false), 0, AppendOptions{}))
+		must(l.AppendAsLeader(idempotent(8, 0, 0, 1, true), 0, AppendOptions{TxnVerified: true}))
+		must(l.AppendAsLeader(marker(8, 0, true, 0), 0, AppendOptions{Origin: OriginCoordinator}))
+		must(l.AppendAsLeader(batch(1, 10, ts0), 0, AppendOptions{}))
+		l.SetHighWatermark(5)
+		if err := l.AdvanceLogStart(3, "test"); err != nil {
+			t.Fatal(err)
+		}
+		l = change(b, l)
+		if info, err := l.AppendAsLeader(idempotent(7, 0, 0, 2, false), 0, AppendOptions{}); err != nil || !info.Duplicate {
+			t.Errorf("%s: a retry: %+v, %v", name, info, err)
+		}
+		if _, err := l.AppendAsLeader(idempotent(8, 0, 1, 1, true), 0, AppendOptions{TxnVerified: true}); err != nil {
+			t.Errorf("%s: the next transaction of a producer with only a marker left: %v", name, err)
+		}
+		b.stop()
+	}
+}
+
 // A checkpoint written during a promotion keeps the log start offset, so deleted records do not reappear after a kill.
 func TestACheckpointDuringAPromotionKeepsTheLogStart(t *testing.T) {
 	b := newBroker(t, "/d1", "/d2")

@@ -10,6 +10,7 @@
 //   - Data between the log start offset and the recovery point is durable.
 //   - A leader epoch is checkpointed before its first batch is written.
 //   - Checkpoints lowered by a truncation are durable before the next append.
+//   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
 //   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
 //
 // # Lock order
@@ -105,10 +106,11 @@ type Log struct {
 	config atomic.Pointer[Config]
 	cur    atomic.Pointer[View]
 
-	recoveryPoint  atomic.Int64 // lower offsets are flushed; written under mu
-	cleanedTo      atomic.Int64 // the cleaner's checkpoint, -1 none
-	cleaningPaused atomic.Bool
-	retiring       atomic.Bool // segment deletion is not yet durable; keep checkpointing logStart
+	recoveryPoint   atomic.Int64 // lower offsets are flushed; written under mu
+	cleanedTo       atomic.Int64 // the cleaner's checkpoint, -1 none
+	cleaningPaused  atomic.Bool
+	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
+	retiring        atomic.Bool                  // segment deletion is not yet durable; keep checkpointing logStart
 
 	broken atomic.Pointer[error] // copy of failed for lock-free readers
 
@@ -129,6 +131,8 @@ type Log struct {
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
 	epochsStale       bool // epochs differs from the checkpoint file
+	removal           Removal
+	removalSaved      bool // the file removalName holds removal
 	producers         producer.Table
 	guards            map[int64]*guard // pending transaction verifications, by producer ID
 	producerCount     atomic.Int32     // size of producers, for lock-free readers
@@ -232,7 +236,7 @@ func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active, remote: l.remote,
+		active: l.active, remote: l.remote, Removal: l.removal,
 		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
 	}
 	if l.heldFrom >= 0 {

@@ -154,3 +154,20 @@ func (l *Log) ExpireProducers() int {
 	}
 	return expired
 }
+
+// cloneProducers returns a copy of the producer state.
+func (l *Log) cloneProducers() producer.Table {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.producers.Clone()
+}
+
+// replaceProducers installs the producer state of a log with the same records.
+func (l *Log) replaceProducers(p producer.Table) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.closed {
+		l.producers, l.snapshotAt, l.loaded = p, -1, loadedState{}
+		l.publish()
+	}
+}

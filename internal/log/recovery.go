@@ -53,6 +53,10 @@ func Open(o Options) (*Log, error) {
 		}
 		return nil, &StorageError{Dir: filepath.Dir(o.Dir), Op: "open " + filepath.Base(o.Dir), Err: err, Offline: true}
 	}
+	if !l.removalSaved && l.removal.End > l.leo { // assumed from a checkpoint that is out of range
+		l.removal = newRemoval(l.leo)
+		l.publish()
+	}
 	return l, nil
 }
 
@@ -83,6 +87,9 @@ func (d *loader) closeFiles() {
 
 func (d *loader) load() error {
 	if err := d.prepareDir(); err != nil {
+		return err
+	}
+	if err := d.l.readRemoval(); err != nil {
 		return err
 	}
 	bases, err := d.files()

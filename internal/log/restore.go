@@ -19,6 +19,7 @@ func (l *Log) restoreProducers(upTo int64) error {
 		return err
 	}
 	p.KeepBatches(&l.producers)
+	p.KeepDeleted(&l.producers, l.logStartForLoad())
 	l.producers = p
 	return nil
 }
@@ -43,12 +44,12 @@ func (l *Log) snapshotOffsets() ([]int64, error) {
 }
 
 // newestSnapshot loads the latest usable snapshot at or below upTo and removes corrupt ones. Snapshots omit
-// transactions completed above the high watermark, so in a transactional log those above hw are skipped; the latest
-// skipped one is returned as above.
-func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above *producer.Table, err error) {
+// transactions completed above the high watermark, so in a transactional log those above hw are skipped. So are those
+// with an open transaction whose marker compaction may have removed, because replay would never close it.
+func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, err error) {
 	offsets, err := l.snapshotOffsets()
 	if err != nil {
-		return producer.Table{}, 0, nil, err
+		return producer.Table{}, 0, err
 	}
 	for _, o := range slices.Backward(offsets) {
 		if o > upTo || o < l.logStartForLoad() {
@@ -56,28 +57,25 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above 
 		}
 		data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(o)))
 		if err != nil {
-			return producer.Table{}, 0, nil, err
+			return producer.Table{}, 0, err
 		}
 		p, err := producer.ParseSnapshot(data)
-		if err == nil && o > max(hw, l.logStartForLoad()) && p.SeenMarkers() {
-			if above == nil {
-				above = &p
-			}
+		if err == nil && (o > max(hw, l.logStartForLoad()) && p.SeenMarkers() || o < l.removal.End && len(p.Open) > 0) {
 			continue
 		}
 		if err == nil {
-			return p, o, above, nil
+			return p, o, nil
 		}
 		l.names = nil
 		l.event(Event{Kind: EventRebuilt, From: o, To: upTo, Cause: snapshotName(o) + ": " + err.Error()})
 		if err := removeIfExists(l.o.FS, l.path(snapshotName(o))); err != nil {
-			return producer.Table{}, 0, nil, err
+			return producer.Table{}, 0, err
 		}
 		if l.snapshotAt == o {
 			l.snapshotAt = -1
 		}
 	}
-	return producer.Table{}, -1, above, nil
+	return producer.Table{}, -1, nil
 }
 
 // logStartForLoad returns the local log start offset, also during Open. Earlier snapshots are unusable because the
@@ -92,7 +90,7 @@ func (l *Log) logStartForLoad() int64 {
 // replayProducers computes the producer state at upTo, including transactions completed at or above hw. Without a
 // snapshot it reads all batch headers.
 func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, upTo, hw int64) (producer.Table, error) {
-	p, from, above, err := l.newestSnapshot(upTo, hw)
+	p, from, err := l.newestSnapshot(upTo, hw)
 	if err != nil {
 		return p, err
 	}
@@ -101,7 +99,6 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 			return p, err
 		}
 	}
-	known := slices.Clone(p.Open)
 	from = max(from, l.logStartForLoad()) // earlier data may not be on disk
 	// Activity times are not persisted. Reset them to now, so that a restart cannot expire a producer that is retrying.
 	wall := l.now().UnixMilli()
@@ -116,9 +113,6 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 		if err := replaySegment(l.o.Dir, &p, seg, st, from, upTo, wall, func(index.TxnEntry) {}); err != nil {
 			return p, err
 		}
-	}
-	if above != nil {
-		p.ForgetDecided(known, above)
 	}
 	return p, nil
 }

@@ -14,7 +14,8 @@ import (
 
 // TruncateTo durably truncates the log to offset, rounded down to a batch boundary. Below the first segment it
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
-// it only drops epochs without records. Existing views are unaffected.
+// it only drops epochs without records. Existing views are unaffected; protecting them needs disk space, so on a full
+// disk it may change nothing and return an error for which IsFull is true.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -78,6 +79,13 @@ func (l *Log) truncateAt(offset int64) error {
 	if err != nil {
 		return err
 	}
+	// Copy before changing anything, so that a full disk only delays the truncation until the readers have finished.
+	copied := l.hasReaders(seg)
+	if copied {
+		if err := l.copyPrefix(seg, st.size); err != nil {
+			return l.diskError("truncate", err)
+		}
+	}
 	l.truncations++
 	if err := l.retireSegments(l.list.segs[i+1:], true); err != nil {
 		return err
@@ -88,7 +96,7 @@ func (l *Log) truncateAt(offset int64) error {
 		l.positionsUnsaved = true
 	}
 	kept := slices.Clip(slices.Clone(l.list.segs[:i]))
-	if err := l.replaceTail(kept, seg, st, first); err != nil {
+	if err := l.replaceTail(kept, seg, st, first, copied); err != nil {
 		return err
 	}
 	return l.afterTruncation()
@@ -133,9 +141,25 @@ func firstTimestamp(f vfs.File, size int64) (int64, error) {
 	return b.MaxTimestamp(), nil
 }
 
+// hasReaders reports whether a view other than the log's own references seg.
+func (l *Log) hasReaders(seg *segment) bool {
+	return l.cur.Load().refs.Load() > 1 || l.list.refs.Load() > 2 || seg.refs.Load() > 1
+}
+
+// copyPrefix durably copies the first size bytes of seg to a temporary file, which it removes on failure.
+func (l *Log) copyPrefix(seg *segment, size int64) error {
+	tmp := l.path(logName(seg.base)) + tmpSuffix
+	err := copyFile(l.o.FS, seg.file, size, tmp)
+	if err != nil {
+		_ = l.o.FS.Remove(tmp) // startup removes it otherwise
+	}
+	return err
+}
+
 // replaceTail publishes kept followed by seg truncated to st. If no view references seg, it truncates the file in
 // place. Otherwise it replaces the file with a copy of the retained prefix, and readers keep the unlinked original.
-func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first int64) error {
+// copied is set if copyPrefix has made that copy.
+func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first int64, copied bool) error {
 	path := l.path(logName(seg.base))
 	f, err := l.o.Handles.lazy(l.o.FS, l.o.Dir, seg.base, logFile)
 	if err != nil {
@@ -143,19 +167,21 @@ func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first 
 	}
 	tail := &segment{base: seg.base, file: f}
 	l.installTail(kept, tail, st, first)
-	if seg.refs.Load() == 0 {
+	if !copied && seg.refs.Load() > 0 { // a reader arrived after hasReaders
+		err := l.copyPrefix(tail, st.size)
+		if copied = err == nil; !copied && (!IsFull(err) || seg.refs.Load() > 0) {
+			return err
+		}
+	}
+	if !copied {
 		if err := f.Truncate(st.size); err != nil {
 			return err
 		}
 		return f.Sync()
 	}
-	tmp := path + ".tmp"
-	if err := copyFile(l.o.FS, tail.file, st.size, tmp); err != nil {
-		return err
-	}
 	pinFile(seg.file)
 	pinFile(tail.file)
-	if err := l.o.FS.Rename(tmp, path); err != nil {
+	if err := l.o.FS.Rename(path+tmpSuffix, path); err != nil {
 		return err
 	}
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {

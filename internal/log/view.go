@@ -28,6 +28,8 @@ type View struct {
 	Epochs epoch.Cache
 	// Size is the log's size in bytes, indexes not counted.
 	Size int64
+	// Removal describes the tombstones and markers that compaction has removed.
+	Removal Removal
 
 	dir    string // for error messages; readers cannot use log.o.Dir, which a rename changes
 	log    *Log

@@ -145,6 +145,8 @@ var (
 		"kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
 	metricTruncated = nodeMetrics.Counter("stele_truncated_offsets_total",
 		"Offsets truncated by followers: above the high watermark (uncommitted), or below it (committed) after an unclean election or disk loss.", "")
+	metricCompactionRebuilds = nodeMetrics.Counter("stele_compaction_rebuilds_total",
+		"Followers replicated again from the start, because they may have missed compacted tombstones or transaction markers.", "")
 	metricLogEvents = nodeMetrics.Counter("stele_log_events_total",
 		"Truncations, log start offset changes, recoveries and other log events.", "")
 	metricEvents = nodeMetrics.Counter("stele_events_total",
@@ -325,6 +327,7 @@ func (n *Node) collect(s telemetry.Sink) {
 	s.Value(metricUnclean, float64(counts.UncleanElections))
 	s.Value(metricTruncated, float64(counts.TruncatedUncommitted), "part", "uncommitted")
 	s.Value(metricTruncated, float64(counts.TruncatedCommitted), "part", "committed")
+	s.Value(metricCompactionRebuilds, float64(counts.CompactionRebuilds))
 	s.Value(metricProduceTimeout, float64(counts.ProduceTimeouts))
 	s.Value(metricEpochsRejected, float64(counts.EpochsFenced), "why", "fenced")
 	s.Value(metricEpochsRejected, float64(counts.EpochsUnknown), "why", "unknown")

@@ -23,6 +23,7 @@ type Events struct {
 	fenced    atomic.Int64
 	unknown   atomic.Int64
 	unclean   atomic.Int64
+	rebuilds  atomic.Int64
 	truncated [2]atomic.Int64 // offsets truncated above and below the high watermark
 	logs      [log.EventHeldByFuture + 1]atomic.Int64
 }
@@ -42,6 +43,9 @@ type Counts struct {
 	// TruncatedUncommitted and TruncatedCommitted count the divergent offsets that local followers truncated above and
 	// below the high watermark, respectively.
 	TruncatedUncommitted, TruncatedCommitted int64
+	// CompactionRebuilds counts the local followers that were emptied because they may have missed compacted tombstones
+	// or transaction markers.
+	CompactionRebuilds int64
 	// LogEvents counts truncations, moves of log start, recoveries and other events of logs.
 	LogEvents map[log.EventKind]int64
 }
@@ -51,7 +55,8 @@ func (e *Events) Counts() Counts {
 	c := Counts{RoleChanges: map[core.RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
 		ISRShrinks: e.shrinks.Load(), ISRExpands: e.expands.Load(), ProduceTimeouts: e.timedOut.Load(),
 		EpochsFenced: e.fenced.Load(), EpochsUnknown: e.unknown.Load(), UncleanElections: e.unclean.Load(),
-		TruncatedUncommitted: e.truncated[0].Load(), TruncatedCommitted: e.truncated[1].Load()}
+		TruncatedUncommitted: e.truncated[0].Load(), TruncatedCommitted: e.truncated[1].Load(),
+		CompactionRebuilds: e.rebuilds.Load()}
 	for k := range e.roles {
 		c.RoleChanges[core.RoleKind(k)] = e.roles[k].Load()
 	}

@@ -59,6 +59,8 @@ type FetchedPartition struct {
 	Records log.Data
 	// AbortedTxns lists the aborted transactions among the records; nil unless read_committed.
 	AbortedTxns []log.AbortedTxn
+	// Removal is the log's Removal if a replica fetches below its end, and otherwise zero.
+	Removal log.Removal
 
 	view      *log.View
 	remote    *tier.Records // holds Records if they are remote
@@ -262,7 +264,7 @@ func (p *Partition) read(
 	out.view = v
 	q := core.FetchQuery{
 		ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, FetchOffset: in.FetchOffset,
-		LastFetchedEpoch: in.LastFetchedEpoch, Isolation: req.Isolation,
+		LastFetchedEpoch: in.LastFetchedEpoch, LogStart: in.LogStartOffset, Isolation: req.Isolation,
 		MayReadFollower: req.Version >= followerFetchVersion,
 	}
 	if err := role.CheckFetchRole(q); err != nil {
@@ -308,6 +310,9 @@ func (p *Partition) read(
 			if out.AbortedTxns, err = aborted(v, offset, out.Records); err != nil {
 				return err
 			}
+		}
+		if q.IsReplica() && offset < v.Removal.End {
+			out.Removal = v.Removal
 		}
 		if q.FromFollower() {
 			f := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch,

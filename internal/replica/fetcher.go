@@ -578,8 +578,8 @@ func (p *Partition) asFollower(q FollowQuery, truncates bool, f func() error) (c
 	if errors.As(err, &corrupt) {
 		return core.FollowBackoff, err // nothing was appended; the corruption may be transient
 	}
-	if log.IsFull(err) {
-		return core.FollowBackoff, err // the append was rolled back; space may be freed
+	if log.IsFull(err) || errors.Is(err, errRebuildInSync) {
+		return core.FollowBackoff, err // the log is intact, and the cause is temporary
 	}
 	return core.FollowFail, err
 }
@@ -663,7 +663,10 @@ func (p *Partition) describeLog() string {
 // appendFollowed appends the leader's records, then updates the high watermark, then the log start offset.
 func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep, error) {
 	ahead := false
-	step, err := p.asFollower(q, false, func() error {
+	step, err := p.asFollower(q, a.Removal.End > 0, func() error {
+		if ok, err := p.prepareCopy(p.log(), a); !ok || err != nil {
+			return err
+		}
 		if len(a.Records) > 0 {
 			if err := p.storeFollowed(q, a); err != nil {
 				return err
@@ -699,14 +702,14 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoc
 			Truncation: &truncation,
 		})
 		p.logTruncation(q, pos, truncation.To, diverging)
-		return p.log().TruncateTo(truncation.To, "the leader's history differs")
+		return p.truncateDiverged(p.log(), truncation.To, "the leader's history differs")
 	})
 }
 
 // logTruncation logs and counts an upcoming truncation. Truncating below the high watermark loses committed records,
 // and happens only after an unclean election or disk loss.
 func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
-	if to >= pos.End {
+	if to >= pos.End || pos.LogStart == pos.End {
 		return
 	}
 	p.m.events.countTruncation(pos, to)
@@ -733,7 +736,7 @@ func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.Foll
 			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id,
 				"from", pos.End, "to", to,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
-			return p.log().TruncateTo(to, "the leader's log ends earlier")
+			return p.truncateDiverged(p.log(), to, "the leader's log ends earlier")
 		case core.RangeStartOver:
 			p.m.o.Logger.Info("log end offset is below the leader's log start offset; resetting the log",
 				"topic", p.topic, "partition", p.id, "from", pos.End, "to", to,

@@ -81,7 +81,8 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 		f := &res.Partitions[i]
 		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition,
 			FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
-			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
+			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset,
+			Removal: f.Removal}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
 			if err != nil {

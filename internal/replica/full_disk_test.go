@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -78,6 +79,31 @@ func TestFollowerResumesAfterAFullDisk(t *testing.T) {
 		}
 		fault.Clear()
 		settle(3 * time.Second)
+		p.same(t)
+	})
+}
+
+// A truncation under a reader copies the segment. Without space for that, it waits for the reader.
+func TestATruncationUnderAReaderOnAFullDiskIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.line.setDown(errors.New("unreachable"))
+		fault := vfs.NewFault(p.f.fs)
+		p.f.reopen(func() { p.f.files = fault },
+			func(o *Options) { o.BrokerID, o.Leader = 2, func(int32) Leader { return p.line } })
+		p.l.history(1, 0, 6, epochEntry{0, 0}, epochEntry{1, 4})
+		p.f.history(2, 0, 10, epochEntry{0, 0})
+		p.f.elect("t", 1)
+		f := p.f.partition("t")
+		reader := f.log().View()
+		fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log.tmp", Count: -1})
+		p.line.setDown(nil)
+		settle(5 * time.Second)
+		if end := f.Positions().End; f.Err() != nil || end != 10 {
+			t.Fatalf("under the reader: log end offset %d, %v", end, f.Err())
+		}
+		reader.Release()
+		settle(5 * time.Second)
 		p.same(t)
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -39,5 +40,6 @@ type Followed struct {
 	DivergingEpoch core.OffsetAndEpoch // valid if Diverging is set
 	HighWatermark  int64               // the leader's, -1 unknown
 	LogStart       int64               // the leader's, -1 unknown
+	Removal        log.Removal         // the leader's, if the fetch offset is below its end; otherwise zero
 	Records        []byte              // raw batches; the last may be partial
 }

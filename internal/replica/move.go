@@ -313,7 +313,7 @@ func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, er
 		return mv.appendFetched(future, q, a)
 	case core.FollowTruncate:
 		truncation := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
-		return mv.failure(future.TruncateTo(truncation.To, "diverged from the current replica"))
+		return mv.failure(mv.p.truncateDiverged(future, truncation.To, "diverged from the current replica"))
 	case core.FollowRange:
 		latest, earliest, err := fetchRange(ctx, mv.source, q)
 		if err != nil {
@@ -321,7 +321,7 @@ func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, er
 		}
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
-			return mv.failure(future.TruncateTo(to, "beyond the current replica's log end offset"))
+			return mv.failure(mv.p.truncateDiverged(future, to, "beyond the current replica's log end offset"))
 		case core.RangeStartOver:
 			return mv.failure(future.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
 		case core.RangeUnknown:
@@ -345,6 +345,9 @@ func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, er
 // appendFetched appends fetched records, then updates the high watermark and log start offset.
 func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
 	defer mv.p.wait.all() // DeleteRecords also waits for the future replica
+	if ok, err := mv.p.prepareCopy(future, a); !ok || err != nil {
+		return mv.failure(err)
+	}
 	if len(a.Records) > 0 {
 		mv.m.moveRate.charge(len(a.Records), mv.m.now())
 		if err := appendReplicated(future, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch,
@@ -437,6 +440,15 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 			return false, nil // the next fetch detects the divergence
 		}
 	}
+	before := future.View()
+	missed := before.Missed(v.Removal)
+	before.Release()
+	if missed {
+		return false, nil // the next fetch restarts the future replica
+	}
+	if err := future.ContinueCopy(v.Removal); err != nil {
+		return false, err
+	}
 	for left := lastBytes; ; {
 		w := future.View()
 		end := w.EndOffset
@@ -475,10 +487,7 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 		return false, err
 	}
 	from := p.directory()
-	err = p.m.o.Dirs.Promote(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, func(l *log.Log) {
-		l.SetOnFlushed(p.flushed)
-		p.current.Store(l)
-	})
+	err = p.m.o.Dirs.Promote(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, p.use)
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", errPromote, err)
 	}

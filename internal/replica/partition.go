@@ -54,9 +54,15 @@ func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log
 		state: core.NewState(m.o.BrokerID, topic, id, minISR),
 	}
 	p.role.Store(p.state.Role())
+	p.use(l)
+	return p
+}
+
+// use makes l the active log.
+func (p *Partition) use(l *log.Log) {
 	p.current.Store(l)
 	l.SetOnFlushed(p.flushed)
-	return p
+	l.SetSlowestFollower(p.slowestFollower)
 }
 
 // log returns the active log.

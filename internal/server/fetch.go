@@ -227,6 +227,9 @@ func fillFetchPartition(
 	if f.HasDiverging {
 		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = f.DivergingEpoch.Epoch, f.DivergingEpoch.Offset
 	}
+	if f.Removal.End > 0 {
+		wire.SetRemoval(&p.FetchResponseTopicPartition, f.Removal.End, f.Removal.ID)
+	}
 	if f.Records.Length > 0 {
 		p.Range = wire.FileRange{File: f.Records.File, Position: f.Records.Position, Length: f.Records.Length}
 	}

@@ -415,6 +415,30 @@ func TestT032_timeout(t *testing.T) {
 	r.want("and begins anew", r.init("tx", -1, -1), "(4000,2)")
 }
 
+// The fenced producer's epoch is one below the current one, as in a retry. Treating its abort as one would give it the
+// current epoch.
+func TestAFencedProducerStaysFencedAfterAFailover(t *testing.T) {
+	t.Parallel()
+	for _, beforeMarkers := range []bool{true, false} {
+		r := newRig(t, 2)
+		r.init("tx", -1, -1)
+		r.add("tx", 4000, 0, Version2, "p0")
+		r.want("a second producer", r.init("tx", -1, -1), "51")
+		if beforeMarkers {
+			r.load()
+		}
+		r.mark()
+		r.load()
+		r.want("the fenced producer aborts", r.end("tx", 4000, 0, Version2, false), "90")
+		r.want("the second producer retries", r.init("tx", -1, -1), "(4000,2)")
+		r.add("tx", 4000, 2, Version2, "p0")
+		r.end("tx", 4000, 2, Version2, false)
+		r.mark()
+		r.load()
+		r.want("its own abort is retried", r.end("tx", 4000, 2, Version2, false), "(4000,3)")
+	}
+}
+
 func TestT033_expiry(t *testing.T) {
 	// Empty and completed ids expire after 7 days, but open ones do not. An expired id gets a new producer id, and its
 	// old producer is rejected.

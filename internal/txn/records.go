@@ -36,6 +36,10 @@ var ErrRecordField = errors.New("a string is too long for a record of __transact
 
 const maxValueVersion = 1
 
+// tagFenced is an empty tagged field (KIP-915) that marks an abort by the coordinator. The next coordinator could
+// otherwise not tell the fenced producer's EndTxn from a retry. Apache Kafka skips it.
+const tagFenced = 32000
+
 // EncodeRecord returns a record's key and value; a nil value is a tombstone. The only error is ErrRecordField.
 func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	if len(rec.ID) > math.MaxInt16 {
@@ -55,6 +59,9 @@ func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	v.LastUpdateTimestamp, v.StartTimestamp = m.LastUpdate, m.Start
 	v.PreviousProducerID, v.NextProducerID, v.NextProducerEpoch, v.ClientTransactionVersion =
 		m.PreviousProducerID, m.NextProducerID, m.NextProducerEpoch, m.ClientVersion
+	if m.fenced {
+		v.UnknownTags.Set(tagFenced, nil)
+	}
 	if m.State != Empty { // Kafka writes null for Empty
 		v.Topics = []kmsg.TxnMetadataValueTopic{}
 	}
@@ -112,6 +119,7 @@ func DecodeRecord(key, value []byte) (rec *Record, known bool, err error) {
 		TimeoutMs:     v.TimeoutMillis, State: state, LastUpdate: v.LastUpdateTimestamp, Start: v.StartTimestamp,
 		lastProducerEpoch: NoEpoch,
 	}
+	v.UnknownTags.Each(func(tag uint32, _ []byte) { m.fenced = m.fenced || tag == tagFenced })
 	for i := range v.Topics {
 		for _, p := range v.Topics[i].Partitions {
 			m.Partitions = append(m.Partitions, kafka.TopicPartition{Topic: v.Topics[i].Topic, Partition: p})

@@ -81,9 +81,12 @@ type Metadata struct {
 	LastUpdate         int64                  // Unix ms
 	Start              int64                  // transaction start, Unix ms; -1 if none
 
+	// fenced is set if the coordinator aborted the transaction and fenced its producer. Only records of version 1 hold
+	// it.
+	fenced bool
+
 	// The remaining fields are not persisted.
 	lastProducerEpoch int16 // the current producer's previous epoch; -1 if unknown
-	fenced            bool  // the coordinator aborted the transaction and fenced its producer
 	client            Client
 }
 

@@ -263,7 +263,7 @@ func appendPartitionTags(dst []byte, p *kmsg.FetchResponseTopicPartition) []byte
 	diverging := p.DivergingEpoch.Epoch != -1 || p.DivergingEpoch.EndOffset != -1
 	leader := p.CurrentLeader.LeaderID != -1 || p.CurrentLeader.LeaderEpoch != -1
 	snapshot := p.SnapshotID.EndOffset != -1 || p.SnapshotID.Epoch != -1
-	count := byte(0)
+	count := byte(p.UnknownTags.Len())
 	for _, present := range []bool{diverging, leader, snapshot} {
 		if present {
 			count++
@@ -287,6 +287,9 @@ func appendPartitionTags(dst []byte, p *kmsg.FetchResponseTopicPartition) []byte
 		dst = kbin.AppendInt64(dst, p.SnapshotID.EndOffset)
 		dst = kbin.AppendInt32(dst, p.SnapshotID.Epoch)
 		dst = append(dst, 0)
+	}
+	if p.UnknownTags.Len() > 0 {
+		dst = p.UnknownTags.AppendEach(dst)
 	}
 	return dst
 }

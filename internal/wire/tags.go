@@ -1,6 +1,10 @@
 package wire
 
-import "github.com/twmb/franz-go/pkg/kmsg"
+import (
+	"encoding/binary"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
 
 // TagLedger is the tagged field (KIP-482) of DescribeCluster for reading a broker's events. The request holds a JSON
 // ledger.ID and the response the following ledger.Page. Unlike a new API, a tag works with any client library and is
@@ -31,6 +35,25 @@ func FullDirectories(req *kmsg.BrokerHeartbeatRequest) (dirs [][16]byte) {
 		dirs = append(dirs, [16]byte(field))
 	}
 	return dirs
+}
+
+// tagRemoval is the tagged field of a partition in a Fetch response that describes the tombstones and transaction
+// markers that compaction has removed: an end offset and an id, as two int64. Only followers receive it, and those of
+// Apache Kafka skip it.
+const tagRemoval = 32002
+
+// SetRemoval adds the end offset and id of a log's compaction removal to p.
+func SetRemoval(p *kmsg.FetchResponseTopicPartition, end, id int64) {
+	p.UnknownTags.Set(tagRemoval, binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(end)), uint64(id)))
+}
+
+// Removal returns the values that SetRemoval added, or zeros.
+func Removal(p *kmsg.FetchResponseTopicPartition) (end, id int64) {
+	field := taggedField(&p.UnknownTags, tagRemoval)
+	if len(field) < 16 {
+		return 0, 0
+	}
+	return int64(binary.BigEndian.Uint64(field)), int64(binary.BigEndian.Uint64(field[8:]))
 }
 
 func taggedField(tags *kmsg.Tags, wanted uint32) (content []byte) {

@@ -2,6 +2,7 @@ package producer
 
 import (
 	"math"
+	"slices"
 	"sort"
 
 	"github.com/stelelog/stele/internal/log/index"
@@ -289,7 +290,7 @@ func (p *Table) Expire(nowMs, expirationMs int64) int {
 	return n
 }
 
-// KeepBatches carries over recent batches from the state before a truncation or directory move. A snapshot has only
+// KeepBatches carries over recent batches from the state before a truncation. A snapshot has only
 // each producer's last batch, but this replica may become leader and receive retries of all five.
 func (p *Table) KeepBatches(before *Table) {
 	for id, st := range p.ByID {
@@ -306,17 +307,39 @@ func (p *Table) KeepBatches(before *Table) {
 	}
 }
 
-// ForgetDecided closes the transactions in known that are no longer open in a newer snapshot. Replay misses their
-// markers if compaction has removed them.
-func (p *Table) ForgetDecided(known []openTxn, newer *Table) {
-	for _, t := range known {
-		st := p.ByID[t.ProducerID]
-		if st == nil || st.TxnFirstOffset != t.First {
+// KeepDeleted carries over the state of producers whose last batches are below the log start offset, which a replay
+// after a truncation cannot see. Without it they could not continue their sequence, and their retries would be stored
+// twice.
+func (p *Table) KeepDeleted(before *Table, logStart int64) {
+	for id, old := range before.ByID {
+		if st := p.ByID[id]; st != nil && (st.Epoch != old.Epoch || st.Count > 0) {
 			continue
 		}
-		if later := newer.ByID[t.ProducerID]; later == nil || later.TxnFirstOffset != t.First {
-			st.TxnFirstOffset = -1
-			p.removeOpen(t.First)
+		deleted := 0
+		for deleted < old.Count && old.batches[deleted].LastOffset < logStart {
+			deleted++
 		}
+		if deleted == 0 && old.Count > 0 {
+			continue
+		}
+		if p.ByID[id] == nil {
+			st := p.state(id, old.Epoch)
+			st.CoordinatorEpoch, st.LastTimestamp, st.LastSeen = old.CoordinatorEpoch, old.LastTimestamp, old.LastSeen
+			if first := old.TxnFirstOffset; first >= 0 && first < logStart {
+				st.TxnFirstOffset = first
+				p.addOpen(openTxn{id, first})
+			}
+		}
+		p.ByID[id].batches, p.ByID[id].Count = old.batches, deleted
 	}
+}
+
+// Clone returns a deep copy of p.
+func (p *Table) Clone() Table {
+	c := Table{ByID: make(map[int64]*State, len(p.ByID)), Open: slices.Clone(p.Open),
+		unreplicated: slices.Clone(p.unreplicated)}
+	for id, st := range p.ByID {
+		c.ByID[id] = new(*st)
+	}
+	return c
 }

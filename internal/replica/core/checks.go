@@ -55,6 +55,7 @@ type FetchQuery struct {
 	CurrentLeaderEpoch int32 // negative: absent
 	FetchOffset        int64
 	LastFetchedEpoch   int32 // negative: absent
+	LogStart           int64 // a follower's log start offset
 	Isolation          Isolation
 	// MayReadFollower: the fetcher knows how to read from a follower (Fetch v11 and later).
 	MayReadFollower bool
@@ -127,6 +128,9 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 	if q.FetchOffset > pos.End || q.FetchOffset < pos.LogStart {
 		return FetchDecision{}, r.outOfRange(q, pos, epochs)
 	}
+	if first, ok := epochs.Earliest(); ok && r.unverifiable(q, pos) {
+		return FetchDecision{Diverging: true, DivergingEpoch: OffsetAndEpoch{Offset: pos.LogStart, Epoch: first.Epoch}}, nil
+	}
 	if q.FetchOffset < pos.LocalLogStart {
 		if q.IsReplica() {
 			return FetchDecision{}, ErrOffsetMovedToTieredStorage
@@ -135,6 +139,13 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 	}
 	bound := q.Bound(pos)
 	return FetchDecision{Bound: bound, AtEnd: q.FetchOffset >= bound}, nil
+}
+
+// unverifiable reports whether an out-of-sync follower has an empty log that starts after this one, and no leader epoch
+// to compare. An unclean election may have rewritten the offsets that it has deleted, so it must fetch them again.
+func (r *Role) unverifiable(q FetchQuery, pos Positions) bool {
+	return q.FromFollower() && q.LastFetchedEpoch < 0 && q.LogStart == q.FetchOffset &&
+		q.FetchOffset > pos.LocalLogStart && !slices.Contains(r.ISR, q.ReplicaID)
 }
 
 func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error {

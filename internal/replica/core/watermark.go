@@ -1,6 +1,9 @@
 package core
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // NextHighWatermark returns the minimum log end offset of the leader, the maximal ISR, and caught-up followers eligible
 // to join it, which otherwise might never reach the high watermark. It never decreases, and does not advance under
@@ -83,4 +86,16 @@ func (s *State) AckedAll(required, hw int64) (done bool, err error) {
 		return true, ErrNotEnoughReplicasAfterAppend
 	}
 	return true, nil
+}
+
+// SlowestFollower returns the lowest log end offset of the followers on live brokers, NoOffset if one has not fetched
+// yet, and math.MaxInt64 if there is none.
+func (s *State) SlowestFollower(brokers BrokerLookup) int64 {
+	end := int64(math.MaxInt64)
+	for i := range s.followers {
+		if b, ok := brokers(s.followers[i].ID); ok && !b.Fenced {
+			end = min(end, s.followers[i].End)
+		}
+	}
+	return end
 }

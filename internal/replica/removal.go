@@ -1,0 +1,63 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/stelelog/stele/internal/log"
+)
+
+// errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
+// cannot be elected.
+var errRebuildInSync = errors.New("replica missed compacted tombstones or markers; it is rebuilt when it has left the ISR")
+
+// prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
+// missed tombstones or transaction markers that the source has removed, it is emptied. ok is false if the records no
+// longer continue l.
+func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
+	v := l.View()
+	missed, pos := v.Missed(a.Removal), positionsOf(v)
+	v.Release()
+	if !missed {
+		return true, l.ContinueCopy(a.Removal)
+	}
+	discards := pos.End > pos.LogStart
+	if discards && p.electable(l) {
+		return false, errRebuildInSync
+	}
+	cause := fmt.Sprintf("compaction has removed tombstones or transaction markers up to offset %d, "+
+		"which this replica may have missed", a.Removal.End-1)
+	if err := l.RestartCopy(a.Removal, a.LogStart, cause); err != nil {
+		return false, err
+	}
+	if discards && l == p.log() {
+		p.m.events.rebuilds.Add(1)
+	}
+	return pos.End == a.LogStart, nil
+}
+
+// electable reports whether l is p's log, rather than its future replica, and is in the ISR.
+func (p *Partition) electable(l *log.Log) bool {
+	return l == p.log() && slices.Contains(p.Role().ISR, p.m.o.BrokerID)
+}
+
+// truncateDiverged truncates l, which is p's log or its future replica, to offset to. An unclean election can put that
+// offset in the compacted section, where records were removed in favour of records that are now lost. l is then emptied,
+// so that it fetches them again.
+func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error {
+	v := l.View()
+	start, end := v.LogStartOffset, v.EndOffset
+	v.Release()
+	if start < to && to < min(end, l.CompactedTo()) && !p.electable(l) {
+		return l.TruncateFullyAndStartAt(start, reason+", within the compacted section")
+	}
+	return l.TruncateTo(to, reason)
+}
+
+// slowestFollower returns the lowest log end offset of the live followers; see log.Log.SetSlowestFollower.
+func (p *Partition) slowestFollower() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state.SlowestFollower(p.m.broker)
+}
