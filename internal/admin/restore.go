@@ -35,13 +35,65 @@ const (
 // The ACLs precede the topics, so that no restored record is readable without them.
 func (r *Restore) Run(ctx context.Context) error {
 	for _, step := range [...]func(context.Context) error{
-		r.fence, r.restoreCredentials, r.restoreACLs, r.restoreConfigs, r.createTopics, r.awaitLeaders,
+		r.fence, r.once(partCredentials, r.Credentials, r.restoreCredentials), r.once(partACLs, r.ACLs, r.restoreACLs),
+		r.once(partConfigs, r.Configs, r.restoreConfigs), r.createTopics, r.awaitLeaders,
 		// The old cluster could still upload until the new leaders claimed the manifests.
-		r.readManifests, r.commitOffsets, r.restoreQuotas,
+		r.readManifests, r.commitOffsets, r.once(partQuotas, r.Quotas, r.restoreQuotas),
 	} {
 		if err := step(ctx); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// The parts of a snapshot that are restored only once. Repeating them would undo later changes, such as a revoked ACL.
+const (
+	partCredentials = "credentials"
+	partACLs        = "ACLs"
+	partConfigs     = "settings"
+	partQuotas      = "quotas"
+)
+
+// once returns a step that restores a part with that many items and, if none of them fails, records that in the store.
+func (r *Restore) once(part string, items int, restore func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		failed := len(r.Failed)
+		if err := restore(ctx); err != nil || items == 0 || len(r.Failed) > failed {
+			return err
+		}
+		return r.bucket.MarkRestored(ctx, r.Incarnation, r.Snapshot+"/"+part)
+	}
+}
+
+// omitRestored removes the parts of the snapshot that an earlier run has restored into this cluster.
+func (r *Restore) omitRestored(ctx context.Context) error {
+	if !r.owner {
+		return nil
+	}
+	steps, err := r.bucket.RestoredSteps(ctx)
+	if err != nil {
+		return err
+	}
+	var omitted []string
+	for _, step := range steps {
+		part, ok := strings.CutPrefix(step, r.Snapshot+"/")
+		if !ok {
+			continue
+		}
+		switch omitted = append(omitted, part); part {
+		case partCredentials:
+			r.snapshot.Credentials = nil
+		case partACLs:
+			r.snapshot.ACLs = nil
+		case partConfigs:
+			r.snapshot.Configs = nil
+		case partQuotas:
+			r.snapshot.Quotas = nil
+		}
+	}
+	if len(omitted) > 0 && len(r.o.Topics) == 0 {
+		r.Warnings = append(r.Warnings, "already restored, and left as they are now: "+strings.Join(omitted, ", "))
 	}
 	return nil
 }

@@ -220,22 +220,21 @@ func (r *Restore) chooseSnapshot(
 		t := existing[d.Name]
 		wanted[d.ID] = kafka.UUID(t.ID) != d.ID || t.Partitions[0].LeaderEpoch >= epochStep
 	}
-	var names []string
-	var earlier *tier.Snapshot
+	var names, earlier []string
 	for _, s := range all {
 		suitable := s.Incarnation < r.Incarnation &&
 			slices.ContainsFunc(s.Topics, func(t tier.TopicDefinition) bool { return wanted[t.ID] })
 		if names = append(names, s.Name); r.snapshot == nil &&
 			(s.Name == r.o.Snapshot || r.o.Snapshot == "" && suitable) {
 			r.snapshot, r.Snapshot, r.SnapshotTime = s, s.Name, s.Time
-		} else if earlier == nil && r.o.Snapshot == "" && suitable && s.Incarnation < r.snapshot.Incarnation {
-			earlier = s
+		} else if r.o.Snapshot == "" && suitable && s.Incarnation < r.snapshot.Incarnation {
+			earlier = append(earlier, fmt.Sprintf("%s (topics: %d, ACLs: %d)", s.Name, len(s.Topics), len(s.ACLs)))
 		}
 	}
 	if earlier != nil {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("snapshot %s is of a cluster that was itself restored; if that "+
-			"restore was partial or interrupted, pass --snapshot %s to get the original ACLs and offsets",
-			r.Snapshot, earlier.Name))
+			"restore was partial or interrupted, get the original ACLs and offsets with --snapshot and one of: %s",
+			r.Snapshot, strings.Join(earlier, ", ")))
 	}
 	switch {
 	case r.snapshot == nil && r.o.Snapshot != "":
@@ -249,6 +248,9 @@ func (r *Restore) chooseSnapshot(
 			Topics: r.snapshot.Topics}
 	case r.o.WithoutACLs:
 		r.snapshot.ACLs = nil
+	}
+	if err := r.omitRestored(ctx); err != nil {
+		return err
 	}
 	for _, c := range r.snapshot.Configs {
 		r.Configs += len(c.Values)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -299,5 +300,32 @@ func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
 	// The partly restored cluster is discarded. Its snapshot is the newest, but has no ACLs.
 	n.await("tier verify", 0, "2 topics, 0 ACLs")
 	n.Stop()
-	startTiered(t, store).expect("tier restore --all --dry-run", 0, "0 ACLs", "pass --snapshot 0-")
+	n = startTiered(t, store)
+	plan := n.expect("tier restore --all --dry-run -o json", 0, `"acls": 0`, "ACLs: 4)")
+	original := regexp.MustCompile(`(\S+) \(topics: 3, ACLs: 4\)`).FindStringSubmatch(plan)[1]
+	n.expect("tier restore --all --snapshot missing", 1, "no snapshot missing", original)
+	n.expect("tier restore --all --without-acls --snapshot "+original, 0, "0 ACLs, 1 quota")
+	n.as("eve").expect("topic describe orders", 1)
+	n.expect("tier restore --all --snapshot "+original, 0, "4 ACLs, 0 quotas")
+	n.as("eve").await("topic describe orders", 0)
+}
+
+func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
+	t.Parallel()
+	store, old := lostCluster(t)
+	old.Stop()
+	n := startTiered(t, store)
+	n.expect("tier restore --all", 0, "4 ACLs, 1 quota, 1 credential")
+	adm := kadm.NewClient(n.client())
+	_, err := adm.DeleteACLs(t.Context(), kadm.NewACLs().Allow("User:eve").AllowHosts().Topics("orders").
+		ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpAny))
+	n.must(err)
+	n.expect("user delete alice", 0)
+	n.as("eve").await("topic describe orders", 1)
+
+	n.expect("tier restore --all", 0, "0 settings, 0 ACLs, 0 quotas, 0 credentials", "already restored")
+	n.as("eve").expect("topic describe orders", 1)
+	if users := n.expect("user list", 0); strings.Contains(users, "alice") {
+		t.Errorf("the deleted user is back:\n%s", users)
+	}
 }

@@ -125,7 +125,8 @@ type Log struct {
 	rollbackLines    quota.LogLimiter
 
 	logStart, leo, hw int64
-	remote            bool  // the directory has remoteMarker
+	remote            bool  // the directory has remoteMarker, or remotePresumed is set
+	remotePresumed    bool  // see View.PresumesRemote
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
 	epochsStale       bool // epochs differs from the checkpoint file
@@ -232,7 +233,7 @@ func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active, remote: l.remote,
+		active: l.active, remote: l.remote, presumed: l.remotePresumed,
 		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
 	}
 	if l.heldFrom >= 0 {

@@ -48,10 +48,15 @@ func (l *Log) localStart() int64 {
 // UsesRemote reports whether the log has relied on the remote tier since its last reset or DropRemote.
 func (v *View) UsesRemote() bool { return v.remote }
 
+// PresumesRemote reports whether a tiered log was opened with neither a marker nor a checkpoint that explains its first
+// segment's offset. Either its segments were copied without them, or the earlier ones expired before the topic became
+// tiered. The log starts at the lower offset; a leader calls DropRemote if the remote log lacks those records.
+func (v *View) PresumesRemote() bool { return v.presumed }
+
 // setRemote durably creates or removes remoteMarker. The caller holds mu.
 func (l *Log) setRemote(remote bool) (err error) {
 	switch {
-	case remote == l.remote:
+	case remote == l.remote && !l.remotePresumed:
 		return nil
 	case remote:
 		err = vfs.WriteFileAtomic(l.o.FS, l.path(remoteMarker), nil)
@@ -61,7 +66,7 @@ func (l *Log) setRemote(remote bool) (err error) {
 		}
 	}
 	if err == nil {
-		l.remote = remote
+		l.remote, l.remotePresumed = remote, false
 	}
 	return err
 }
@@ -100,7 +105,7 @@ func (l *Log) Offload(now time.Time, r Remote, retentionMs, retentionBytes int64
 	if n == 0 {
 		return blocked, nil
 	}
-	if !l.remote {
+	if !l.remote || l.remotePresumed {
 		if err := l.setRemote(true); err != nil {
 			return false, l.diskError("write "+remoteMarker, err)
 		}

@@ -43,10 +43,10 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 }
 
 // LogStartToSave returns the log start offset and whether it must be checkpointed, which is when the first segment's
-// name does not imply it.
+// name does not imply it. It never does in a tiered log.
 func (l *Log) LogStartToSave() (int64, bool) {
 	v := l.cur.Load()
-	return v.LogStartOffset, v.LogStartOffset > v.firstBase || v.remote || l.retiring.Load()
+	return v.LogStartOffset, v.LogStartOffset > v.firstBase || v.remote || l.config.Load().Tiered || l.retiring.Load()
 }
 
 // Retain deletes segments that are below the log start offset or breach retention.bytes or retention.ms, and returns

@@ -37,6 +37,7 @@ type View struct {
 	firstBase int64
 	closed    bool
 	remote    bool
+	presumed  bool
 	refs      atomic.Int64
 }
 

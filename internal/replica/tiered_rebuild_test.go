@@ -169,6 +169,47 @@ func TestLostCheckpointKeepsTheRemoteRecords(t *testing.T) {
 	})
 }
 
+// Segments that were copied without the marker and the checkpoint do not raise the log start offset either.
+func TestCopiedSegmentsKeepTheRemoteRecords(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.threeEpochs()
+		c.restart(1, func(disk *vfs.Mem) {
+			c.must(errors.Join(disk.Remove("/data/"+log.LogStartCheckpoint), disk.Remove("/data/t-0/remote-tier")))
+		})
+		c.elect(1)
+		c.expectNoGarbage()
+		c.expectRecords(1, 20, "20-29:e0 30-49:e1 50-69:e2")
+	})
+}
+
+// A log whose first segments expired before it was tiered has no checkpoint either, and starts at its first segment.
+func TestTieringIsEnabledWhileTheBrokerIsDown(t *testing.T) {
+	for name, tieredBefore := range map[string]int64{"for the first time": 0, "again": 10} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 1, func(t *testing.T, c *tiers) {
+				enable := func(on bool) { c.config.Log.Tiered, c.config.Tier.Enabled = on, on }
+				c.write(1, tieredBefore)
+				c.configure(func(*TopicConfig, *tier.Settings) { enable(false) })
+				c.write(1, 50)
+				if tieredBefore == 0 {
+					c.must(c.bucket.Store.Delete(t.Context(), []string{c.bucket.Key(tp0, "manifest")}))
+				}
+				c.deleteRecords(1, 30)
+				_, err := c.broker(1).partition("t").log().Retain(time.Now())
+				c.must(err)
+				c.restart(1, func(disk *vfs.Mem) {
+					c.must(disk.Remove("/data/" + log.LogStartCheckpoint))
+					enable(true)
+				})
+				c.elect(1)
+				settle(5 * time.Second)
+				c.expectRemote(30, 50)
+				c.expectLog(1, 30, 50, 50)
+			})
+		})
+	}
+}
+
 // diverge makes broker 2 the leader of a history that differs from offset 30 on. Broker 1 has uploaded 60 records in
 // segments of 20.
 func (c *tiers) diverge() {

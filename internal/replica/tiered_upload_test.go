@@ -495,3 +495,21 @@ func TestLocalRetentionContinuesDuringAnOutage(t *testing.T) {
 		c.expectLog(2, 0, 40, 100)
 	})
 }
+
+// A system call on a hung mount ignores cancellation.
+func TestHungStoreDoesNotBlockShutdown(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 10)
+		mounted := make(chan struct{})
+		c.setFault(func(_ storeRequest, do func() error) error {
+			<-mounted
+			return do()
+		})
+		c.write(1, 30)
+		c.restart(1, nil)
+		close(mounted)
+		c.elect(1)
+		c.expectNoGarbage()
+		c.expectRecords(1, 0, "0-29:e0")
+	})
+}

@@ -66,7 +66,11 @@ func (b Bucket) Read(ctx context.Context, key string, v any) (Version, error) {
 
 // Write stores v as the document at key if its version is expected, and otherwise fails with ErrConflict.
 func (b Bucket) Write(ctx context.Context, key string, v any, expected Version) (Version, error) {
-	version, err := b.Store.PutIf(ctx, key, Encode(v), expected)
+	data := Encode(v)
+	if len(data) > MaxDocumentBytes {
+		return Absent, fmt.Errorf("write %s: %d bytes exceed the limit of %d", key, len(data), MaxDocumentBytes)
+	}
+	version, err := b.Store.PutIf(ctx, key, data, expected)
 	if err != nil {
 		return Absent, fmt.Errorf("write %s: %w", key, err)
 	}
@@ -167,27 +171,52 @@ func (b Bucket) deleteKeys(ctx context.Context, keys []string) error {
 // clusterOwner is the document that fences a cluster that was replaced by a restore.
 type clusterOwner struct {
 	Incarnation int64 `json:"incarnation"`
+	// Restored names the steps of the restore that are complete in this incarnation.
+	Restored []string `json:"restored,omitempty"`
+}
+
+func (b Bucket) owner(ctx context.Context) (owner clusterOwner, version Version, err error) {
+	if version, err = b.Read(ctx, b.ClusterKey(ownerName), &owner); errors.Is(err, ErrNotFound) {
+		err = nil
+	}
+	return owner, version, err
 }
 
 // Incarnation returns the incarnation that owns the cluster's objects: 0 until the first restore.
 func (b Bucket) Incarnation(ctx context.Context) (int64, error) {
-	var owner clusterOwner
-	if _, err := b.Read(ctx, b.ClusterKey(ownerName), &owner); err != nil && !errors.Is(err, ErrNotFound) {
-		return 0, err
+	owner, _, err := b.owner(ctx)
+	return owner.Incarnation, err
+}
+
+// RestoredSteps returns the names that were passed to MarkRestored in the current incarnation.
+func (b Bucket) RestoredSteps(ctx context.Context) ([]string, error) {
+	owner, _, err := b.owner(ctx)
+	return owner.Restored, err
+}
+
+// MarkRestored records that a step of the restore is complete. It returns ErrFenced unless incarnation is current.
+func (b Bucket) MarkRestored(ctx context.Context, incarnation int64, step string) error {
+	owner, version, err := b.owner(ctx)
+	if err != nil {
+		return err
 	}
-	return owner.Incarnation, nil
+	if owner.Incarnation != incarnation {
+		return fmt.Errorf("%w: another restore has started incarnation %d", ErrFenced, owner.Incarnation)
+	}
+	owner.Restored = append(owner.Restored, step)
+	_, err = b.Write(ctx, b.ClusterKey(ownerName), owner, version)
+	return err
 }
 
 // RaiseIncarnation starts a new incarnation and returns it. Brokers of earlier ones can no longer delete topics, nor
 // write to a partition once a new leader has claimed it. The new cluster needs the result as the setting
 // remote.log.storage.incarnation.
 func (b Bucket) RaiseIncarnation(ctx context.Context) (int64, error) {
-	var owner clusterOwner
-	version, err := b.Read(ctx, b.ClusterKey(ownerName), &owner)
-	if err != nil && !errors.Is(err, ErrNotFound) {
+	owner, version, err := b.owner(ctx)
+	if err != nil {
 		return 0, err
 	}
-	owner.Incarnation++
+	owner = clusterOwner{Incarnation: owner.Incarnation + 1}
 	_, err = b.Write(ctx, b.ClusterKey(ownerName), owner, version)
 	return owner.Incarnation, err
 }

@@ -198,6 +198,9 @@ func (d *directory) Get(ctx context.Context, key string) ([]byte, Version, error
 	if err != nil {
 		return nil, Absent, err
 	}
+	if info, err := d.fs.Stat(path); err == nil && info.Size() > MaxDocumentBytes {
+		return nil, Absent, ErrTooLarge
+	}
 	data, err := vfs.ReadFile(d.fs, path)
 	if err != nil {
 		return nil, Absent, d.notFound(err)

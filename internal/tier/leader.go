@@ -67,7 +67,8 @@ func (w *worker) acquire() (*Manifest, error) {
 }
 
 // checkNotBypassed fails if a leader started this log at offset 0 without claiming m. An empty leader does that only
-// if it looked in another store, and a claim would then delete the whole remote log.
+// if it looked in another store, and a claim would then delete the whole remote log. Once retention or DeleteRecords has
+// removed the start of that log, the check no longer applies: the remote records are older than the removed ones.
 func (w *worker) checkNotBypassed(m *Manifest) error {
 	h, err := w.history()
 	if err != nil {
@@ -125,6 +126,9 @@ func (w *worker) claim() error {
 	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(next.remote()) }); err != nil {
 		return err
 	}
+	if err := w.dropPresumed(next.MaxEnd); err != nil {
+		return err
+	}
 	c, v, err := w.view()
 	if err != nil {
 		return err
@@ -164,8 +168,24 @@ func (w *worker) claim() error {
 	return err
 }
 
+// dropPresumed starts the log at its first segment if it only presumed earlier remote records, and the remote log, which
+// never went beyond maxEnd, cannot have them.
+func (w *worker) dropPresumed(maxEnd int64) error {
+	return w.replica.Update(w.role, func(l *log.Log) error {
+		v := l.View()
+		defer v.Release()
+		if !v.PresumesRemote() || maxEnd >= v.LocalLogStartOffset {
+			return nil
+		}
+		return l.DropRemote("no earlier remote records")
+	})
+}
+
 // create writes the first manifest.
 func (w *worker) create() error {
+	if err := w.dropPresumed(0); err != nil {
+		return err
+	}
 	h, err := w.history()
 	if err != nil {
 		return err

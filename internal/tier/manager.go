@@ -123,12 +123,25 @@ func (m *Manager) spawn(f func()) bool {
 	return true
 }
 
-// Close cancels all requests to the store and waits for the background work.
+// closeTimeout is how long Close waits for cancelled requests.
+const closeTimeout = 5 * time.Second
+
+// Close cancels all requests to the store and waits for the background work. A system call on a hung mount cannot be
+// cancelled, so it gives up after closeTimeout. Such a goroutine fails at its next step, as after a role change.
 func (m *Manager) Close() {
 	m.mu.Lock()
 	m.cancel()
 	m.mu.Unlock()
-	m.running.Wait()
+	done := make(chan struct{})
+	go func() {
+		m.running.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-time.After(closeTimeout):
+		m.o.Logger.Warn("requests to the remote store did not end; stopping without them", "waited", closeTimeout)
+	}
 }
 
 // Apply takes the settings and topics of img, and starts deleting the objects of the topics that are no longer in it.

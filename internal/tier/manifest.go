@@ -116,7 +116,10 @@ func (m *Manifest) check() error {
 
 func checkContiguous(entries []Entry) error {
 	for i, e := range entries {
-		if e.End <= e.Start || e.Size < 0 || e.TrailerSize < 0 || i > 0 && e.Start != entries[i-1].End {
+		if e.TrailerSize < 0 || e.TrailerSize > MaxDocumentBytes {
+			return fmt.Errorf("the entry for offsets %d to %d has a trailer of %d bytes", e.Start, e.End, e.TrailerSize)
+		}
+		if e.End <= e.Start || e.Size < 0 || i > 0 && e.Start != entries[i-1].End {
 			return fmt.Errorf("the entry for offsets %d to %d does not continue the log", e.Start, e.End)
 		}
 	}

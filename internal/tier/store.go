@@ -3,6 +3,7 @@ package tier
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"time"
 )
@@ -22,6 +23,12 @@ type Version string
 // Absent is the version of an object that does not exist.
 const Absent Version = ""
 
+// MaxDocumentBytes limits the objects that are read into memory: manifests, pages, trailers and snapshots.
+const MaxDocumentBytes = 256 << 20
+
+// ErrTooLarge is the error of Store.Get for an object above MaxDocumentBytes.
+var ErrTooLarge = fmt.Errorf("%w: larger than %d MiB", ErrCorrupt, MaxDocumentBytes>>20)
+
 // MaxDeleteKeys is the largest number of keys in one call of Store.Delete.
 const MaxDeleteKeys = 1000
 
@@ -34,7 +41,7 @@ type Store interface {
 	// PutIf is like Put, but fails with ErrConflict unless the object's version is expected, which may be Absent. It
 	// returns the new version.
 	PutIf(ctx context.Context, key string, data []byte, expected Version) (Version, error)
-	// Get returns a whole object and its version, or ErrNotFound.
+	// Get returns a whole object and its version, or ErrNotFound or ErrTooLarge.
 	Get(ctx context.Context, key string) ([]byte, Version, error)
 	// GetRange streams length > 0 bytes from position. Either it or the first Read returns ErrNotFound. ctx also
 	// applies to the reads.

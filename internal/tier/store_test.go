@@ -116,3 +116,17 @@ func TestProbeRejectsAStoreThatIgnoresEitherCondition(t *testing.T) {
 		}
 	}
 }
+
+func TestOversizedDocumentIsNotReadIntoMemory(t *testing.T) {
+	dir := t.TempDir()
+	file, err := os.Create(filepath.Join(dir, "manifest"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(file.Truncate(tier.MaxDocumentBytes+1), file.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := tier.NewDirectory(vfs.OS(), dir).Get(t.Context(), "manifest"); !errors.Is(err, tier.ErrTooLarge) {
+		t.Errorf("Get: %v", err)
+	}
+}

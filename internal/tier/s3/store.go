@@ -206,7 +206,10 @@ func (s *Store) Get(ctx context.Context, key string) ([]byte, tier.Version, erro
 	if info.ETag == "" {
 		return nil, tier.Absent, errNoETag
 	}
-	data, err := io.ReadAll(body)
+	if info.Size > tier.MaxDocumentBytes {
+		return nil, tier.Absent, tier.ErrTooLarge
+	}
+	data, err := io.ReadAll(body) // minio-go requires a Content-Length, and net/http enforces it
 	if err != nil {
 		return nil, tier.Absent, s.explain(err)
 	}
