@@ -24,6 +24,18 @@ func (l *Log) restoreProducers(upTo int64) error {
 	return nil
 }
 
+// recoverDeletedProducers adds the producers whose batches are below the log start offset, if recovery scanned from there
+// and so could not begin with a snapshot.
+func (d *loader) recoverDeletedProducers() error {
+	l := d.l
+	if l.loadStart == 0 || d.recoverFrom >= len(d.segs) || d.segs[d.recoverFrom].base > l.loadStart {
+		return nil
+	}
+	newest, _, err := l.newestSnapshot(l.leo, l.leo)
+	l.producers.KeepDeleted(&newest, l.loadStart)
+	return err
+}
+
 // snapshotOffsets returns the offsets of the producer snapshots in ascending order.
 func (l *Log) snapshotOffsets() ([]int64, error) {
 	names := l.names

@@ -308,8 +308,7 @@ func (p *Table) KeepBatches(before *Table) {
 }
 
 // KeepDeleted carries over the state of producers whose last batches are below the log start offset, which a replay
-// after a truncation cannot see. Without it they could not continue their sequence, and their retries would be stored
-// twice.
+// cannot see. Without it they could not continue their sequence, and their retries would be stored twice.
 func (p *Table) KeepDeleted(before *Table, logStart int64) {
 	for id, old := range before.ByID {
 		if st := p.ByID[id]; st != nil && (st.Epoch != old.Epoch || st.Count > 0) {
