@@ -152,6 +152,9 @@ func (n *node) wantTable(want map[string]string) {
 		if err != nil {
 			n.t.Fatal(err)
 		}
+		if len(raw) == 0 {
+			break
+		}
 		b := record.Batch(raw)
 		at = b.NextOffset()
 		current := func(a log.AbortedTxn) bool { return a.ProducerID == b.ProducerID() && a.FirstOffset < at }
@@ -238,19 +241,50 @@ func TestALeaderKeepsTombstonesForALiveFollower(t *testing.T) {
 	})
 }
 
-// A copy survives restarts and cleaner passes on both sides, and is not restarted by the follower's own compaction.
-func TestACopyOfACompactedLogIsNotRestartedNeedlessly(t *testing.T) {
+// withOldTransaction writes a committed transaction of key k at offsets 0 and 1, and a later tombstone that the first
+// leader removes. It returns the table without k.
+func (c *compacted) withOldTransaction() map[string]string {
+	c.put(7, "k", "old")
+	c.end(7, true)
+	want := map[string]string{}
+	for i := range 4 {
+		want[fmt.Sprint(i)] = "v"
+		c.put(7, fmt.Sprint(i), "v")
+	}
+	c.end(7, false)
+	for key := range want {
+		c.put(0, key, "v")
+	}
+	c.put(0, "gone", "")
+	c.purge(c.leaders[0])
+	return want
+}
+
+func TestACopyRestartsAfterARemovalThatLeavesTheEndOffsetUnchanged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCompacted(t)
+		want := c.withOldTransaction()
+		c.mustFetch(1)
+		c.put(0, "k", "new")
+		want["k"] = "new"
+		c.purge(c.leaders[0])
+		c.catchUp(want)
+		c.wantRebuilds(1)
+	})
+}
+
+// Both sides have an expired marker that the follower has already copied. Neither may remove it during the copy.
+func TestACopyOfACompactedLogSurvivesCleanerPassesAndRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCompacted(t)
 		l := c.leaders[0]
-		want := map[string]string{}
-		for i := range 6 {
-			want[fmt.Sprint(i)] = "v"
-			c.put(0, fmt.Sprint(i), "v")
+		want := c.withOldTransaction()
+		want["k"] = "new"
+		for range 2 { // the first pass removes the transaction's record, and the second sets its marker's delete horizon
+			c.put(0, "k", "new")
+			c.put(0, "filler", "x")
+			l.clean()
 		}
-		c.put(0, "first", "")
-		c.purge(l)
-		c.put(0, "second", "")
 		l.fence(false)
 		c.mustFetch(3)
 		c.purge(l)
@@ -335,7 +369,7 @@ func TestATruncationIntoTheCompactedSectionRefetchesSupersededRecords(t *testing
 // Random writes, cleaner passes, restarts, disk losses and changes of the leader, while the follower lags.
 func TestAFollowerOfACompactedLogEndsWithTheCommittedTable(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(40) {
+	for seed := range uint64(25) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { randomCompaction(t, rand.New(rand.NewPCG(seed, 0))) })
 		})
@@ -357,22 +391,26 @@ func randomCompaction(t *testing.T, rng *rand.Rand) {
 		}
 		delete(open, producer)
 	}
-	for step := range 120 {
+	for step := range 80 {
 		producer, leader := rng.Int64N(3), c.leaders[rng.IntN(2)]
 		switch op := rng.IntN(40); {
 		case op < 13:
-			w := &write{key: fmt.Sprint(step/20, "-", rng.IntN(2)), committed: producer == 0}
-			if rng.IntN(3) > 0 {
+			w := &write{key: fmt.Sprint(rng.IntN(5)), committed: producer == 0}
+			if rng.IntN(2) > 0 {
 				w.value = fmt.Sprint(step)
 			}
 			c.put(producer, w.key, w.value)
 			writes, open[producer] = append(writes, w), append(open[producer], w)
 		case op < 21:
 			end(1+producer%2, rng.IntN(2) == 0)
-		case op < 28:
+		case op < 24:
 			leader.clean()
+		case op < 28:
+			c.purge(leader)
 		case op < 33:
-			c.mustFetch(1 + rng.IntN(4))
+			if step/20%2 == 0 { // the follower is down during every other period
+				c.mustFetch(1 + rng.IntN(12))
+			}
 		case op < 35:
 			c.source = 1 - c.source
 		case op < 36:
@@ -389,6 +427,7 @@ func randomCompaction(t *testing.T, rng *rand.Rand) {
 	}
 	end(1, true)
 	end(2, false)
+	c.purge(c.leaders[c.source])
 	want := map[string]string{}
 	for _, w := range writes {
 		if w.committed {
