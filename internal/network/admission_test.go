@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -104,6 +105,38 @@ func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T
 		if err := fetch(addr, claimed, 200*time.Millisecond); err == nil {
 			t.Errorf("a client that claims %v was served", claimed)
 		}
+	}
+}
+
+// withoutClusterAction allows every operation except CLUSTER_ACTION.
+type withoutClusterAction struct{ security.Authorizer }
+
+func (withoutClusterAction) Ready(security.Principal) bool { return true }
+
+func (withoutClusterAction) Authorize(_ security.RequestContext, op security.Operation, _ security.Resource) bool {
+	return op != security.ClusterAction
+}
+
+func TestBrokerIdentityWithoutClusterActionIsAClient(t *testing.T) {
+	t.Parallel()
+	fromBroker := make(chan bool, 1)
+	_, addr := start(t, Options{
+		IsBroker: func(wire.BrokerIdentity) bool { return true }, Authorizer: withoutClusterAction{},
+		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response {
+			fromBroker <- r.FromBroker()
+			return Reply(r.Fetch.ResponseKind())
+		}}},
+	})
+	c, err := wire.Dial(t.Context(), new(net.Dialer).DialContext, addr, wire.DialOptions{Broker: &wire.BrokerIdentity{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := c.Request(t.Context(), kmsg.NewPtrFetchRequest()); err != nil {
+		t.Fatal(err)
+	}
+	if <-fromBroker {
+		t.Error("the request has the privileges of a broker")
 	}
 }
 

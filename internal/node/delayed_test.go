@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/wire"
 	"github.com/stelelog/stele/test/testutil"
 )
@@ -113,6 +114,15 @@ func TestDelayedRequestsDoNotStarveOthers(t *testing.T) {
 	}
 	if _, err := c.Request(t.Context(), large); err != nil || time.Since(begun) > 10*time.Second {
 		t.Errorf("%v after %v", err, time.Since(begun))
+	}
+}
+
+// Without an authorizer, only the incarnation ID distinguishes a broker from a client.
+func TestEventsDoNotRevealTheBrokerIdentity(t *testing.T) {
+	t.Parallel()
+	n := startWithGroups(t)
+	if page := n.ledger.Read(time.Now(), ledger.ID{}, 1); page.Last.Incarnation == n.incarnation.String() {
+		t.Error("the cursor of every event page is the incarnation ID that IsBroker accepts")
 	}
 }
 

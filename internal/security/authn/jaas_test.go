@@ -62,6 +62,31 @@ func TestLoginModuleIsSelectedBySourceAndMechanism(t *testing.T) {
 	wantError(t, err, "cannot load Java plug-ins")
 }
 
+// Java expands system properties in a JAAS file. A reference must be expanded or rejected, never become the password.
+func TestJAASFileReferenceIsNotALiteralPassword(t *testing.T) {
+	env := map[string]string{"KAFKA_OPTS": "-Xmx1g -Dops=a=b -Dnested=${ops} -Dempty", "HOME": "/home/k"}
+	for text, want := range map[string]string{
+		"${ops}": "a=b", "${user.home}${/}x${empty}": "/home/k/x", "${nested}": "${ops}", "${{ops}}": "${{ops}}",
+		"$ops${ops": "$ops${ops", "x${secret}": "", "${empty}": "", "x${}": "",
+	} {
+		module := plainModule + `user_ops="` + text + `";`
+		file := "KafkaServer {" + module + "}; Unused {" + plainModule + `a="${undefined}"; };`
+		l := newLoader(Env{
+			ReadFile: func(string) ([]byte, error) { return []byte(file), nil },
+			Getenv:   func(name string) string { return env[name] },
+		})
+		m, err := l.module(jaasSource{file: "jaas.conf", sections: []string{"KafkaServer"}}, "PLAIN")
+		if want == "" {
+			wantError(t, err, "option user_ops refers to a system property")
+		} else if err != nil || m.options["user_ops"] != want {
+			t.Errorf("%s became %q, %v; want %q", text, m.options["user_ops"], err, want)
+		}
+		if m, err := l.module(jaasSource{inline: module}, "PLAIN"); err != nil || m.options["user_ops"] != text {
+			t.Errorf("%s in sasl.jaas.config became %q, %v", text, m.options["user_ops"], err)
+		}
+	}
+}
+
 var jaasError = regexp.MustCompile(`^line \d+: expected [a-z ,;={}]+$`)
 
 func FuzzJAAS(f *testing.F) {

@@ -61,6 +61,8 @@ func TestStoresOfKeytoolAndOpenSSL(t *testing.T) {
 		"JKS":                        {[]string{store + "keytool.jks", password, keyPassword}, ""},
 		"PKCS12 of OpenSSL":          {[]string{store + "openssl.p12", password, "ssl.keystore.type=pkcs12"}, ""},
 		"PKCS12 declared as JKS":     {[]string{store + "keytool.p12", password}, ""},
+		"PKCS12 with two keys":       {[]string{store + "two-keys.p12", password}, ""},
+		"two keys as trust store":    {[]string{trust + "two-keys.p12", "ssl.truststore.password=store-secret"}, ""},
 		"PEM":                        {[]string{key("key.pem"), chain}, ""},
 		"PEM on one line":            {[]string{strings.ReplaceAll(key("key.pem"), "\n", " "), chain}, ""},
 		"PEM with a PKCS #1 key":     {[]string{key("key-pkcs1.pem"), chain}, ""},
@@ -81,6 +83,7 @@ func TestStoresOfKeytoolAndOpenSSL(t *testing.T) {
 		"no certificate":        {[]string{store + "key.pem", "ssl.keystore.type=PEM"}, "no certificate matches"},
 		"no key":                {[]string{store + "trust.jks"}, "no private key"},
 		"half-written PEM":      {[]string{key("key.pem"), chain + "-----BEGIN CERTIFICATE-----\nMII"}, "incomplete"},
+		"two keys and a CA":     {[]string{store + "two-keys-and-ca.p12", password}, "keytool -importkeystore"},
 		"missing file":          {[]string{store + "none"}, "no such file"},
 		"not a store":           {[]string{store + "make.sh"}, "not a usable JKS or PKCS12 file"},
 	} {

@@ -294,3 +294,10 @@ func FuzzMechanisms(f *testing.F) {
 		}
 	})
 }
+
+func TestPlainWithoutUsersStartsAndRejectsEveryClient(t *testing.T) {
+	s := newServer(t, false, "listener.name.l.plain.sasl.jaas.config="+plainModule+";")
+	if _, failure, _ := converse(t, s, saslplain.Auth{User: "alice", Pass: "secret"}.AsMechanism()); failure == nil {
+		t.Error("a client was accepted")
+	}
+}
