@@ -108,6 +108,7 @@ var saslDefs = []Def{
 	{Name: "sasl.oauthbearer.clock.skew.seconds", Type: Int, Default: new("30"), Check: atLeast(0), Doc: "Tolerance for the time claims of a token."},
 	{Name: "sasl.oauthbearer.expected.audience", Type: List, Default: new(""), Doc: "A token must be issued for one of these audiences."},
 	{Name: "sasl.oauthbearer.expected.issuer", Type: String, Doc: "A token must have this issuer."},
+	{Name: "sasl.oauthbearer.header.urlencode", Type: Boolean, Default: new("false"), Doc: "URL-encode the OAuth client ID and secret in the Authorization header (RFC 6749, section 2.3.1). Kafka defines this setting only for clients."},
 	{Name: "sasl.oauthbearer.jwks.endpoint.refresh.ms", Type: Long, Default: new("3600000"), Check: atLeast(1), Doc: "Interval between downloads of the signing keys. A token with an unknown key ID also causes one."},
 	{Name: "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Type: Long, Default: new("10000"), Check: atLeast(0), Doc: "Longest pause after a failed download of the signing keys."},
 	{Name: "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Type: Long, Default: new("100"), Check: atLeast(0), Doc: "First pause after a failed download of the signing keys; it doubles with each failure."},

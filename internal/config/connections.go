@@ -27,14 +27,12 @@ func (l Layers) ConnectionLimits() ConnectionLimits {
 	limits.ByIP, _ = parseAddressLimits(values.String("max.connections.per.ip.overrides"))
 	listeners, _ := ParseListeners(values.String("listeners"))
 	for _, listener := range listeners {
-		for _, name := range []string{listener.Name, strings.ToLower(listener.Name)} {
-			for setting, into := range map[string]map[string]int{
-				"max.connections": limits.ByListener, "max.connection.creation.rate": limits.RateByListener,
-			} {
-				text, _ := l.lookup(listenerPrefix + name + "." + setting)
-				if n, err := strconv.Atoi(strings.TrimSpace(text)); err == nil && n >= 0 {
-					into[listener.Name] = n
-				}
+		for setting, into := range map[string]map[string]int{
+			"max.connections": limits.ByListener, "max.connection.creation.rate": limits.RateByListener,
+		} {
+			text, _ := l.lookup(listenerPrefix + strings.ToLower(listener.Name) + "." + setting)
+			if n, err := strconv.Atoi(strings.TrimSpace(text)); err == nil && n >= 0 {
+				into[listener.Name] = n
 			}
 		}
 	}

@@ -83,7 +83,7 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
 				"http.security.protocol", "connection.authentication.timeout.ms", "java.security.auth.login.config",
-				"java.security.krb5.conf",
+				"java.security.krb5.conf", "sasl.oauthbearer.header.urlencode",
 			},
 		},
 	} {

@@ -106,10 +106,8 @@ func (l Layers) ListenerOverride(listener, mechanism, name string) (string, bool
 		names = []string{strings.ToLower(mechanism) + "." + name, name}
 	}
 	for _, name := range names {
-		for _, listener := range []string{strings.ToLower(listener), listener} {
-			if text, ok := l.lookup(listenerPrefix + listener + "." + name); ok {
-				return text, true
-			}
+		if text, ok := l.lookup(listenerPrefix + strings.ToLower(listener) + "." + name); ok {
+			return text, true
 		}
 	}
 	return "", false
@@ -137,14 +135,25 @@ func ClientValues(properties map[string]string) (Values, error) {
 	return Values{table: brokerTable, lookup: lookup, fallback: brokerDefault}, nil
 }
 
+// JVMProperties returns the system properties that the -D options of a Java command line define.
+func JVMProperties(options string) map[string]string {
+	found := map[string]string{}
+	for option := range strings.FieldsSeq(options) {
+		if definition, ok := strings.CutPrefix(option, "-D"); ok {
+			name, value, _ := strings.Cut(definition, "=")
+			found[name] = value
+		}
+	}
+	return found
+}
+
 // SystemProperties returns the settings that Kafka takes as JVM system properties, from options such as
 // "-Djava.security.auth.login.config=/etc/kafka/jaas.conf".
 func SystemProperties(options string) map[string]string {
 	found := map[string]string{}
-	for option := range strings.FieldsSeq(options) {
-		name, value, _ := strings.Cut(option, "=")
-		if name == "-Djava.security.auth.login.config" || name == "-Djava.security.krb5.conf" {
-			found[name[len("-D"):]] = strings.TrimPrefix(value, "=") // Java allows a second = here
+	for name, value := range JVMProperties(options) {
+		if name == "java.security.auth.login.config" || name == "java.security.krb5.conf" {
+			found[name] = strings.TrimPrefix(value, "=") // Java allows a second = here
 		}
 	}
 	return found

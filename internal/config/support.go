@@ -37,6 +37,8 @@ var (
 	needsStreams   = Support{Inactive, "streams groups are not supported"}
 	needsTelemetry = Support{Inactive, "client telemetry is not supported"}
 	javaPlugin     = unsupported("Stele cannot load Java plug-in classes")
+	// lowerCasePrefix also rejects the default value, which may be meant to override a global setting.
+	lowerCasePrefix = unsupported("as in Kafka, the listener name in a prefix applies only in lower case")
 )
 
 func unsupported(reason string) Support { return Support{Unsupported, reason} }
@@ -45,6 +47,10 @@ func unsupported(reason string) Support { return Support{Unsupported, reason} }
 type UnsupportedError struct{ Name, Reason string }
 
 func (e *UnsupportedError) Error() string {
+	if e.Reason == lowerCasePrefix.Reason {
+		return fmt.Sprintf("%s would have no effect: %s; rename it to %s, or remove it", e.Name, e.Reason,
+			strings.ToLower(e.Name))
+	}
 	return fmt.Sprintf("%s would have no effect: %s; remove the setting", e.Name, e.Reason)
 }
 
@@ -61,7 +67,7 @@ func (d *Def) isDefault(text string) bool {
 // CheckChange returns an *UnsupportedError if setting d to text on a running cluster must be rejected. Apply it only
 // to new values: a value inherited from Kafka's metadata log must not block other changes to the same resource.
 func (d *Def) CheckChange(text string) error {
-	if d.Support.Level >= Inactive && !d.isDefault(text) {
+	if d.Support.Level >= Inactive && !d.isDefault(text) || d.Support == lowerCasePrefix {
 		return &UnsupportedError{d.Name, d.Support.Reason}
 	}
 	return nil
@@ -81,7 +87,7 @@ func splitListenerPrefix(name string) (listener, setting string, ok bool) {
 // LookupBroker returns the definition of a broker setting whose name may have a listener prefix (KIP-103), followed
 // by a SASL mechanism prefix (KIP-86).
 func LookupBroker(name string) (*Def, bool) {
-	_, setting, prefixed := splitListenerPrefix(name)
+	listener, setting, prefixed := splitListenerPrefix(name)
 	if !prefixed {
 		return BrokerDef(name)
 	}
@@ -97,6 +103,9 @@ func LookupBroker(name string) (*Def, bool) {
 	if d.Support.Level == Effective && setting != "max.connections" && setting != "max.connection.creation.rate" &&
 		!base.IsListenerSecurity() {
 		d.Support = unsupported(setting + " cannot be set per listener")
+	}
+	if d.Support.Level == Effective && listener != strings.ToLower(listener) {
+		d.Support = lowerCasePrefix
 	}
 	return &d, true
 }

@@ -158,8 +158,7 @@ func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	if k := o.c.contacts[req.BrokerID]; k != nil && !k.lost.IsZero() && sameDirectories(old.Directories, req.LogDirs) {
 		return nil
 	}
-	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered, incarnation %s",
-		req.BrokerID, old.IncarnationID)
+	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered", req.BrokerID)
 }
 
 func sameDirectories(old []kafka.UUID, now [][16]byte) bool {

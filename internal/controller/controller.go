@@ -44,6 +44,8 @@ type Controller struct {
 	committed *metadata.Image
 	// pending are the images after each replayed batch that is not committed, in order; the last is img.
 	pending []*metadata.Image
+	// tokens indexes the delegation tokens of img.
+	tokens tokenIndex
 
 	// Soft state of the active controller.
 	active    bool
@@ -91,12 +93,14 @@ func New(opt Options) *Controller {
 	img := metadata.EmptyImage()
 	return &Controller{
 		opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, mutations: newMutationMeters(opt.Static),
+		tokens: newTokenIndex(opt.Static.String("delegation.token.secret.key")),
 	}
 }
 
 // Load replaces all state by an image, as read from a snapshot at or below the high watermark.
 func (c *Controller) Load(img *metadata.Image) {
 	c.img, c.committed, c.pending = img, img, nil
+	c.tokens.rebuild(img)
 }
 
 // Image returns the latest metadata, including uncommitted changes.
@@ -116,6 +120,7 @@ func (c *Controller) Replay(offset, lastOffset int64, epoch int32, recs []metada
 	}
 	c.img = delta.Apply(lastOffset, epoch)
 	c.pending = append(c.pending, c.img)
+	c.tokens.replay(recs)
 	return nil
 }
 
@@ -131,6 +136,9 @@ func (c *Controller) CommittedTo(highWatermark int64) {
 
 // Revert discards all uncommitted changes.
 func (c *Controller) Revert() {
+	if len(c.pending) > 0 {
+		c.tokens.rebuild(c.committed)
+	}
 	c.img, c.pending = c.committed, nil
 }
 

@@ -1,7 +1,7 @@
 package controller
 
 import (
-	"crypto/hmac"
+	"crypto/sha256"
 	"slices"
 	"strings"
 	"time"
@@ -22,6 +22,39 @@ const userPrincipal = "User"
 type TokenReply struct {
 	Token metadata.DelegationTokenRecord
 	HMAC  []byte
+}
+
+// tokenIndex finds a token by its HMAC. Any authenticated client can request that, so the cost must not grow with the
+// number of tokens. The keys are digests, so that the duration of a lookup reveals nothing about an HMAC.
+type tokenIndex struct {
+	secret string
+	ids    map[[sha256.Size]byte]string
+}
+
+func newTokenIndex(secret string) tokenIndex {
+	return tokenIndex{secret, map[[sha256.Size]byte]string{}}
+}
+
+func (x tokenIndex) key(id string) [sha256.Size]byte {
+	return sha256.Sum256((&metadata.DelegationTokenRecord{TokenID: id}).HMAC(x.secret))
+}
+
+func (x tokenIndex) rebuild(img *metadata.Image) {
+	clear(x.ids)
+	for id := range img.DelegationTokens().All() {
+		x.ids[x.key(id)] = id
+	}
+}
+
+func (x tokenIndex) replay(recs []metadata.Record) {
+	for _, rec := range recs {
+		switch rec := rec.(type) {
+		case *metadata.DelegationTokenRecord:
+			x.ids[x.key(rec.TokenID)] = rec.TokenID
+		case *metadata.RemoveDelegationTokenRecord:
+			delete(x.ids, x.key(rec.TokenID))
+		}
+	}
 }
 
 // tokenSecret returns delegation.token.secret.key, or an error if tokens are unavailable.
@@ -77,15 +110,12 @@ func (c *Controller) CreateDelegationToken(
 
 // findToken returns the unexpired token with the given HMAC, if principal is its owner or a renewer.
 func (o *op) findToken(given []byte, principal string) (*metadata.DelegationTokenRecord, *Error) {
-	secret, err := o.tokenSecret()
-	if err != nil {
+	if _, err := o.tokenSecret(); err != nil {
 		return nil, err
 	}
 	var found *metadata.DelegationTokenRecord
-	for _, rec := range o.img.DelegationTokens().All() {
-		if hmac.Equal(given, rec.HMAC(secret)) {
-			found = rec
-		}
+	if id, ok := o.c.tokens.ids[sha256.Sum256(given)]; ok {
+		found, _ = o.img.DelegationTokens().Get(id)
 	}
 	now := o.now.UnixMilli()
 	switch {

@@ -74,20 +74,20 @@ func (c *conn) budgetsFor(key int16) *budgets {
 		return t.admin
 	}
 	// Checked for each request: this node may learn of a registration after the broker has connected.
-	if c.broker != nil && c.srv.opts.IsBroker(*c.broker) {
+	if c.broker != nil && c.srv.opts.IsBroker(*c.broker) && c.isNode() {
 		return t.brokers
 	}
 	return t.clients
 }
 
-// isNode reports whether the connection's principal has CLUSTER_ACTION. Other users of a controller listener must not
-// compete with raft for memory.
+// isNode reports whether the connection's principal has CLUSTER_ACTION. Other principals must not compete with raft
+// for memory, nor bypass the budgets with a broker's identity.
 func (c *conn) isNode() bool {
 	client := security.RequestContext{Principal: c.identity.Principal, ClientAddr: c.ip, Listener: c.ln.name, Silent: true}
 	return c.srv.opts.Authorizer.Authorize(client, security.ClusterAction, security.TheCluster)
 }
 
-// FromBroker reports whether the request comes from a verified broker of this cluster.
+// FromBroker reports whether the request has the identity of a registered broker and CLUSTER_ACTION.
 func (r *Request) FromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
 
 // Administrative reports whether the request arrived on a controller listener and is not control-plane traffic.

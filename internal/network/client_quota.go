@@ -12,7 +12,6 @@ import (
 
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/quota"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -195,7 +194,7 @@ func (r *Request) meter() {
 		return
 	}
 	// Brokers also use client APIs: ListOffsets for replication, for example.
-	if !r.FromBroker() || !r.Permits(security.ClusterAction, security.TheCluster) {
+	if !r.FromBroker() {
 		r.usage.rules = rules
 		r.StartClock()
 	}

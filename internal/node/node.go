@@ -92,7 +92,8 @@ func Start(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Opti
 		incarnation: kafka.NewUUID(rand.Reader), failed: make(chan error, 1),
 		bootstrap: quorum.Bootstrap{Level: metadata.LevelLatest},
 	}
-	n.ledger = ledger.New(n.id, n.incarnation.String())
+	// Clients read the ledger's ID in every event, so it must not be the incarnation ID; see wire.BrokerIdentity.
+	n.ledger = ledger.New(n.id, kafka.NewUUID(rand.Reader).String())
 	n.logger = n.ledger.Logger(logger)
 	if err := n.start(ctx); err != nil {
 		n.Kill()

@@ -122,20 +122,21 @@ func describedTokens(
 		resp.ErrorCode = kerr.DelegationTokenAuthDisabled.Code
 		return resp
 	}
-	var owners []string
+	owners := map[string]bool{}
 	for _, o := range req.Owners {
-		owners = append(owners, o.PrincipalType+":"+o.PrincipalName)
+		owners[o.PrincipalType+":"+o.PrincipalName] = true
 	}
 	self := r.Principal.String()
+	isSelf := func(principal string) bool { return principal == self }
+	isRequested := func(principal string) bool { return owners[principal] }
 	found := controller.DescribeDelegationTokens(image, secret, func(token *metadata.DelegationTokenRecord) bool {
-		concerns := func(principal string) bool {
-			return principal == token.Owner || principal == token.Requester ||
-				slices.Contains(token.Renewers, principal)
+		concerns := func(matches func(principal string) bool) bool {
+			return matches(token.Owner) || matches(token.Requester) || slices.ContainsFunc(token.Renewers, matches)
 		}
-		if req.Owners != nil && !slices.ContainsFunc(owners, concerns) {
+		if req.Owners != nil && !concerns(isRequested) {
 			return false
 		}
-		return concerns(self) ||
+		return concerns(isSelf) ||
 			r.Permits(security.Describe, security.Resource{Type: security.DelegationToken, Name: token.TokenID}) ||
 			r.Permits(security.DescribeTokens, security.Resource{Type: security.User, Name: token.Owner})
 	})

@@ -10,8 +10,8 @@ import (
 const tagBroker = 32001
 
 // BrokerIdentity distinguishes a broker from a client on a listener that both use. The incarnation id is random for
-// each process and is published only in the metadata log, which client listeners do not serve. The identity selects a
-// memory budget; it grants no permissions.
+// each process and is published only in the metadata log, which client listeners do not serve. It must not appear in
+// events, errors or logs. The identity selects a memory budget, and only for a principal with CLUSTER_ACTION.
 type BrokerIdentity struct {
 	ID          int32
 	Incarnation [16]byte

@@ -335,7 +335,7 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
 				"http.security.protocol", "connection.authentication.timeout.ms", "java.security.auth.login.config",
-				"java.security.krb5.conf",
+				"java.security.krb5.conf", "sasl.oauthbearer.header.urlencode",
 			},
 		},
 	} {

@@ -209,6 +209,10 @@ var securityProbes = []probe{
 	{"sasl.oauthbearer.token.endpoint.url=http://n9:80/other", withOAuthLogin, 0, requestsToken("POST /other")},
 	{"sasl.oauthbearer.client.credentials.client.id=own", withOAuthLogin, 0, requestsToken("POST /token own:secret")},
 	{"sasl.oauthbearer.client.credentials.client.secret=own", withOAuthLogin, 0, requestsToken("POST /token id:own")},
+	{
+		"sasl.oauthbearer.header.urlencode=true", withOAuthLogin + " sasl.oauthbearer.client.credentials.client.secret=a+b",
+		0, requestsToken("POST /token id:a%2Bb"),
+	},
 	{"sasl.oauthbearer.scope=logs", withOAuthLogin, 0, requestsToken("POST /token id:secret logs")},
 	{"sasl.login.callback.handler.class=" + config.UnsecuredLoginHandler, withOAuthLogin, 0, func(c *cluster) bool {
 		c.serveOAuth(0)

@@ -1,6 +1,7 @@
 package authn
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -8,10 +9,14 @@ import (
 	"maps"
 	"net"
 	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
 	krbclient "github.com/jcmturner/gokrb5/v8/client"
+	krbconfig "github.com/jcmturner/gokrb5/v8/config"
 	"github.com/jcmturner/gokrb5/v8/credentials"
 	"github.com/twmb/franz-go/pkg/sasl"
 	saslkerberos "github.com/twmb/franz-go/pkg/sasl/kerberos"
@@ -30,8 +35,8 @@ type Client struct {
 	Warnings []string
 
 	tls           *tlsMaterial
-	kerberos      *krbclient.Client
-	usingKerberos chan struct{} // a lock, held during requests to the KDC
+	kerberos      *krbclient.Client // guarded by usingKerberos
+	usingKerberos chan struct{}     // a lock, held during requests to the KDC
 }
 
 // NewClient loads the credentials that a Kafka client's properties describe: security.protocol, sasl.mechanism, ssl.*
@@ -106,8 +111,14 @@ func IsClientProperty(name string) bool {
 func (l *loader) translateLibrdkafka(properties map[string]string) error {
 	for name, java := range librdkafkaNames {
 		value, given := properties[name]
+		value = strings.TrimSpace(value)
 		if given && strings.HasSuffix(name, ".location") {
 			data, err := l.read(value)
+			if err != nil && name == "ssl.ca.location" {
+				if entries, dirErr := l.env.ReadDir(value); dirErr == nil {
+					data, err = l.hashedCertificates(value, entries)
+				}
+			}
 			if err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
@@ -117,16 +128,39 @@ func (l *loader) translateLibrdkafka(properties map[string]string) error {
 			properties[java] = value
 		}
 	}
-	if properties["ssl.endpoint.identification.algorithm"] == "none" {
+	if strings.TrimSpace(properties["ssl.endpoint.identification.algorithm"]) == "none" {
 		properties["ssl.endpoint.identification.algorithm"] = ""
 	}
 	return nil
 }
 
+// hashedName matches the files that OpenSSL reads in a CA directory. Other files in it are not trusted.
+var hashedName = regexp.MustCompile(`^[0-9a-f]{8}\.[0-9]+$`)
+
+// hashedCertificates returns the concatenated certificates of a CA directory.
+func (l *loader) hashedCertificates(dir string, entries []os.DirEntry) (all []byte, err error) {
+	for _, entry := range entries {
+		if !hashedName.MatchString(entry.Name()) {
+			continue
+		}
+		data, err := l.read(filepath.Join(dir, entry.Name()))
+		if err != nil && !errors.Is(err, os.ErrNotExist) { // a link may outlive its certificate
+			return nil, err
+		}
+		all = append(all, data...)
+	}
+	if len(all) == 0 {
+		return nil, fmt.Errorf("the directory %s has no certificates with hashed names; run `openssl rehash` on it", dir)
+	}
+	return all, nil
+}
+
+// librdkafkaLogin returns the JAAS options that correspond to librdkafka's properties and defaults. Values are trimmed,
+// passwords included, as kcat does with its file and the Java client with its own properties.
 func librdkafkaLogin(properties map[string]string) map[string]string {
-	options := map[string]string{"useTicketCache": "true"}
+	options := map[string]string{"useTicketCache": "true", "serviceName": "kafka"}
 	for name, option := range librdkafkaOptions {
-		options[option] = properties[name]
+		options[option] = strings.TrimSpace(properties[name])
 	}
 	return options
 }
@@ -156,6 +190,9 @@ func (l *loader) login(c *Client, mechanism string, v config.Values, m loginModu
 	return nil
 }
 
+// withoutFAST disables FAST negotiation, which Active Directory does not support.
+var withoutFAST = krbclient.DisablePAFXFAST(true)
+
 func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error {
 	service := cmp.Or(v.String("sasl.kerberos.service.name"), m.options["serviceName"])
 	if service == "" {
@@ -165,8 +202,7 @@ func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error 
 	if err != nil {
 		return err
 	}
-	// Active Directory does not support FAST negotiation.
-	withoutFAST := krbclient.DisablePAFXFAST(true)
+	var cache *ticketCache
 	if m.options["keyTab"] != "" || !m.enabled("useTicketCache") {
 		kt, name, realm, err := l.keytab(m, settings.LibDefaults.DefaultRealm)
 		if err != nil {
@@ -175,17 +211,23 @@ func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error 
 		c.kerberos = krbclient.NewWithKeytab(name, realm, kt, settings, withoutFAST)
 	} else {
 		path := cmp.Or(m.options["ticketCache"], l.env.Getenv("KRB5CCNAME"), "/tmp/krb5cc_"+strconv.Itoa(os.Getuid()))
-		cache, err := l.ticketCache(strings.TrimPrefix(path, "FILE:"))
-		if err == nil {
-			c.kerberos, err = krbclient.NewFromCCache(cache, settings, withoutFAST)
-		}
-		if err != nil {
+		cache = &ticketCache{path: strings.TrimPrefix(path, "FILE:"), read: l.env.ReadFile, settings: settings}
+		if c.kerberos, err = cache.loadIfChanged(); err != nil {
 			return fmt.Errorf("cannot use the Kerberos ticket cache %s: %w; run kinit with a FILE: cache, or "+
 				"configure a keytab", path, err)
 		}
 	}
 	c.usingKerberos = make(chan struct{}, 1)
-	c.SASL = &lockedMechanism{saslkerberos.Auth{Client: c.kerberos, Service: service}.AsMechanism(), c.usingKerberos}
+	c.SASL = &lockedMechanism{saslkerberos.Kerberos(func(context.Context) (saslkerberos.Auth, error) {
+		if cache != nil {
+			// While kinit rewrites the file, it is missing or incomplete, and the previous tickets stay in use.
+			if renewed, err := cache.loadIfChanged(); err == nil && renewed != nil {
+				c.kerberos.Destroy()
+				c.kerberos = renewed
+			}
+		}
+		return saslkerberos.Auth{Client: c.kerberos, Service: service, PersistAfterAuth: true}, nil
+	}), c.usingKerberos}
 	return nil
 }
 
@@ -206,14 +248,30 @@ func (m *lockedMechanism) Authenticate(ctx context.Context, host string) (_ sasl
 	return m.Mechanism.Authenticate(ctx, host)
 }
 
-func (l *loader) ticketCache(path string) (cache *credentials.CCache, err error) {
+// ticketCache is a Kerberos credential cache file, which another process renews.
+type ticketCache struct {
+	path     string
+	read     func(name string) ([]byte, error)
+	settings *krbconfig.Config
+	loaded   []byte
+}
+
+// loadIfChanged returns a client with the file's tickets, or nil if the file is unchanged since the last such client.
+func (t *ticketCache) loadIfChanged() (client *krbclient.Client, err error) {
 	defer recoverInvalid(&err)
-	data, err := l.read(path)
-	if err != nil {
+	data, err := t.read(t.path)
+	if err != nil || t.loaded != nil && bytes.Equal(data, t.loaded) {
 		return nil, err
 	}
-	cache = new(credentials.CCache)
-	return cache, cache.Unmarshal(data)
+	var cache credentials.CCache
+	if err := cache.Unmarshal(slices.Clip(data)); err != nil { // the library reads an incomplete file up to its capacity
+		return nil, err
+	}
+	if client, err = krbclient.NewFromCCache(&cache, t.settings, withoutFAST); err != nil {
+		return nil, err
+	}
+	t.loaded = data
+	return client, nil
 }
 
 // Secure performs the TLS handshake on conn, which is connected to address (host:port), if the protocol uses TLS. On
@@ -238,7 +296,7 @@ func (c *Client) Dialer(dial DialFunc) DialFunc {
 
 // Close stops the renewal of Kerberos tickets. Open connections are not affected.
 func (c *Client) Close() {
-	if c != nil && c.kerberos != nil {
+	if c != nil && c.usingKerberos != nil {
 		c.usingKerberos <- struct{}{}
 		defer func() { <-c.usingKerberos }()
 		c.kerberos.Destroy()

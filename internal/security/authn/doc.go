@@ -3,7 +3,7 @@
 //
 // Invariants:
 //   - A [Server] and a [Client] are immutable. A Listener replaces both at once, and only by a pair that loaded
-//     completely, so open connections are never affected by a reload.
+//     completely, so open connections are never affected by a reload. Only a Client's tokens and tickets change.
 //   - No error and no log message contains a password, key or token. A client is told less than the log: see [Failure].
 //
 // The package starts no goroutines, except that the Kerberos library renews tickets until the client is closed.

@@ -3,6 +3,8 @@ package authn
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -74,7 +76,7 @@ func (l *loader) modules(source jaasSource) (modules []loginModule, origin strin
 		}
 		for _, name := range source.sections {
 			if modules, ok := sections[name]; ok {
-				return modules, origin, nil
+				return modules, origin, l.expandProperties(modules)
 			}
 		}
 	}
@@ -83,6 +85,37 @@ func (l *loader) modules(source jaasSource) (modules []loginModule, origin strin
 	}
 	modules, err = parseJAAS(source.inline)
 	return modules, "sasl.jaas.config", err
+}
+
+// propertyReference matches ${NAME}, and also ${{TEXT}}, which Java leaves unchanged.
+var propertyReference = regexp.MustCompile(`(?s)\$\{\{.*?(\}\}|$)|\$\{[^}]*\}`)
+
+// expandProperties replaces references to system properties in option values, as Java does in a JAAS file but not in
+// sasl.jaas.config. The error omits the reference, which may be part of a password.
+func (l *loader) expandProperties(modules []loginModule) error {
+	properties := map[string]string{"/": "/"}
+	if home := l.env.Getenv("HOME"); home != "" {
+		properties["user.home"] = home
+	}
+	maps.Copy(properties, config.JVMProperties(l.env.Getenv("KAFKA_OPTS")))
+	for _, m := range modules {
+		for _, option := range slices.Sorted(maps.Keys(m.options)) {
+			text, resolved := m.options[option], true
+			m.options[option] = propertyReference.ReplaceAllStringFunc(text, func(reference string) string {
+				if strings.HasPrefix(reference, "${{") {
+					return reference
+				}
+				value, defined := properties[reference[len("${"):len(reference)-1]]
+				resolved = resolved && defined
+				return value
+			})
+			if !resolved || text != "" && m.options[option] == "" {
+				return fmt.Errorf("option %s refers to a system property that is undefined or empty; define it with "+
+					"-DNAME=VALUE in KAFKA_OPTS", option)
+			}
+		}
+	}
+	return nil
 }
 
 // parseJAAS parses login modules of the form `CLASS FLAG name=value ...;`. An error gives the line but never the text,

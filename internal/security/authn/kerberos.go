@@ -128,6 +128,7 @@ func (k *kerberos) verify(request *messages.APReq, client net.IP) (*kerberosSess
 			"sasl.kerberos.service.name must match that", request.Ticket.SName.PrincipalNameString(),
 			k.service.PrincipalNameString())
 	}
+	request.Ticket.EncPart.KVNO = k.keyVersion(request.Ticket.EncPart)
 	if ok, err := request.Verify(k.keytab, k.skew, types.HostAddressFromNetIP(client), &k.service); !ok {
 		return nil, fmt.Errorf("the Kerberos ticket was rejected: %w", err)
 	}
@@ -146,6 +147,22 @@ func (k *kerberos) verify(request *messages.APReq, client net.IP) (*kerberosSess
 	var err error
 	session.user, err = k.names.user(ticket.CName.NameString, ticket.CRealm)
 	return session, err
+}
+
+// keyVersion returns the version of the key with which to decrypt a ticket. If the keytab lacks the ticket's version,
+// that is the newest key of the encryption type, as in Java: keytabs made with ktutil or ktpass often have the right
+// key under another number.
+func (k *kerberos) keyVersion(ticket types.EncryptedData) (newest int) {
+	for _, entry := range k.keytab.Entries {
+		if entry.Key.KeyType != ticket.EType {
+			continue
+		}
+		if entry.KVNO == uint32(ticket.KVNO) {
+			return ticket.KVNO
+		}
+		newest = max(newest, int(entry.KVNO))
+	}
+	return newest
 }
 
 // mutualReply returns the AP-REP token that proves this node's identity to the client.

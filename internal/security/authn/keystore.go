@@ -166,10 +166,45 @@ func parsePKCS12(data []byte, password string, withKeys bool) (s store, err erro
 		}
 		return store{[]any{key}, append([]*x509.Certificate{first}, others...)}, nil
 	}
+	if strings.Contains(chainErr.Error(), "exactly one key bag") {
+		return parseSeveralKeys(data, password, withKeys)
+	}
 	if !errors.Is(err, pkcs12.ErrIncorrectPassword) {
 		err = fmt.Errorf("it is not a usable JKS or PKCS12 file: %w", err)
 	}
 	return store{}, err
+}
+
+// parseSeveralKeys reads a PKCS12 file with more than one private key.
+func parseSeveralKeys(data []byte, password string, withKeys bool) (s store, err error) {
+	blocks, err := pkcs12.ToPEM(data, password) //nolint:staticcheck // no other function returns several keys
+	if err != nil {
+		return store{}, errors.New("a PKCS12 file with several private keys can hold only RSA and EC key entries; " +
+			"convert it with `keytool -importkeystore -srckeystore FILE -destkeystore NEW.jks -deststoretype JKS`")
+	}
+	for _, block := range blocks {
+		var key any
+		if block.Type == "CERTIFICATE" {
+			err = s.addCertificate(block.Bytes)
+		} else if key, err = x509.ParsePKCS1PrivateKey(block.Bytes); err != nil { // the type does not name the format
+			key, err = x509.ParseECPrivateKey(block.Bytes)
+		}
+		if err != nil {
+			return store{}, err
+		}
+		if key != nil {
+			s.keys = append(s.keys, key)
+		}
+	}
+	if withKeys {
+		return s, nil
+	}
+	pairs, err := s.pairs()
+	s = store{}
+	for _, pair := range pairs { // Java trusts only the first certificate of a key entry
+		s.certificates = append(s.certificates, pair.Leaf)
+	}
+	return s, err
 }
 
 // trustedEntries removes the issuers of leaf from the other certificates of a PKCS12 key store: Java trusts a CA only if

@@ -164,7 +164,7 @@ func (l *Listener) loadMechanism(
 	}
 	switch name {
 	case config.MechanismPlain:
-		return newPlain(m)
+		return ld.plain(m), nil
 	case config.MechanismGSSAPI:
 		return ld.kerberos(v, m, &l.replays)
 	case config.MechanismOAuthBearer:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -70,9 +71,13 @@ func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error
 	if err != nil {
 		return nil, err
 	}
+	sender := *client
+	if !v.Bool("sasl.oauthbearer.header.urlencode") {
+		sender.Transport = unencodedBasicAuth{client.Transport, credentials.ClientID, credentials.ClientSecret}
+	}
 	return cachedTokens(func(ctx context.Context) (*oauth2.Token, error) {
 		defer client.CloseIdleConnections() // also ends a dial that has outlived the request
-		token, err := credentials.Token(context.WithValue(ctx, oauth2.HTTPClient, client))
+		token, err := credentials.Token(context.WithValue(ctx, oauth2.HTTPClient, &sender))
 		if rejected, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 			// The library's message has the whole response, which may echo the credentials.
 			err = fmt.Errorf("HTTP status %s %s", rejected.Response.Status, rejected.ErrorCode)
@@ -82,6 +87,20 @@ func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error
 		}
 		return token, nil
 	}), nil
+}
+
+// unencodedBasicAuth sends the client ID and secret without the URL encoding that the OAuth library always applies.
+type unencodedBasicAuth struct {
+	next       http.RoundTripper
+	id, secret string
+}
+
+func (a unencodedBasicAuth) RoundTrip(r *http.Request) (*http.Response, error) {
+	if _, _, ok := r.BasicAuth(); ok { // absent after a redirect to another host
+		r = r.Clone(r.Context())
+		r.SetBasicAuth(a.id, a.secret)
+	}
+	return a.next.RoundTrip(r)
 }
 
 // tokenRetryPause keeps the connections of a node from flooding an OAuth server that fails.

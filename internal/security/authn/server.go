@@ -126,7 +126,7 @@ func (e *Exchange) Step(ctx context.Context, message []byte) (reply []byte, iden
 // for every length.
 type plain map[string][sha256.Size]byte
 
-func newPlain(m loginModule) (plain, error) {
+func (l *loader) plain(m loginModule) plain {
 	users := plain{}
 	for option, password := range m.options {
 		if name, ok := strings.CutPrefix(option, "user_"); ok {
@@ -134,10 +134,10 @@ func newPlain(m loginModule) (plain, error) {
 		}
 	}
 	if len(users) == 0 {
-		return nil, errors.New(`no users are defined; add options of the form user_NAME="PASSWORD" to PlainLoginModule ` +
-			"in listener.name.LISTENER.plain.sasl.jaas.config")
+		l.warnings = append(l.warnings, "PLAIN has no users and rejects every client; add options of the form "+
+			`user_NAME="PASSWORD" to PlainLoginModule in listener.name.LISTENER.plain.sasl.jaas.config`)
 	}
-	return users, nil
+	return users
 }
 
 func (p plain) begin(net.IP) step {

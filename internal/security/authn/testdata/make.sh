@@ -17,3 +17,6 @@ add="keytool -importcert -noprompt -alias ca -file certificate.pem -storepass st
 $add -keystore keytool.p12 # Kafka's documentation adds the CA to the key store
 $add -keystore trust.jks -storetype JKS
 $add -keystore trust.p12 -storetype PKCS12
+second="keytool -genkeypair -alias second -keyalg EC -dname CN=second -validity 36500 -storepass store-secret"
+cp openssl.p12 two-keys.p12 && $second -keystore two-keys.p12
+cp keytool.p12 two-keys-and-ca.p12 && $second -keystore two-keys-and-ca.p12
