@@ -189,7 +189,7 @@ func (o *op) incrementalChanges(
 				return nil, errorf(ErrInvalidRequest, "the value of %s is null", x.Name)
 			}
 			value := o.listValue(resource, def)
-			value = editList(value, config.SplitList(*x.Value), x.Op)
+			value = EditList(value, config.SplitList(*x.Value), x.Op)
 			changes = append(changes, configChange{x.Name, new(strings.Join(value, ","))})
 		default:
 			return nil, errorf(ErrInvalidRequest, "operation %d is not known", x.Op)
@@ -198,8 +198,8 @@ func (o *op) incrementalChanges(
 	return changes, nil
 }
 
-// editList appends the missing parts to list, or subtracts parts from it, in linear time.
-func editList(list, parts []string, op kmsg.IncrementalAlterConfigOp) []string {
+// EditList appends the missing parts to list, or subtracts parts from it, in linear time.
+func EditList(list, parts []string, op kmsg.IncrementalAlterConfigOp) []string {
 	in := map[string]bool{}
 	if op == kmsg.IncrementalAlterConfigOpSubtract {
 		for _, part := range parts {

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
@@ -289,7 +290,8 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, 
 			if !ok && def.Default != nil {
 				base = *def.Default
 			}
-			after[op.name] = listChanged(base, *op.value, op.op == kmsg.IncrementalAlterConfigOpAppend)
+			list := controller.EditList(config.SplitList(base), config.SplitList(*op.value), op.op)
+			after[op.name] = strings.Join(list, ",")
 		default:
 			return describe(kerr.InvalidRequest, "operation %d is not known", op.op)
 		}
@@ -343,19 +345,6 @@ func (v configView) checkCordoned(broker, name, value string) error {
 		}
 	}
 	return nil
-}
-
-func listChanged(base, parts string, add bool) string {
-	value := config.SplitList(base)
-	for _, part := range config.SplitList(parts) {
-		switch {
-		case !add:
-			value = slices.DeleteFunc(value, func(v string) bool { return v == part })
-		case !slices.Contains(value, part):
-			value = append(value, part)
-		}
-	}
-	return strings.Join(value, ",")
 }
 
 // dynamicSetting returns a broker setting's definition, or an error if it cannot be changed dynamically at this scope.

@@ -64,9 +64,9 @@ func TestLoginModuleIsSelectedBySourceAndMechanism(t *testing.T) {
 
 // Java expands system properties in a JAAS file. A reference must be expanded or rejected, never become the password.
 func TestJAASFileReferenceIsNotALiteralPassword(t *testing.T) {
-	env := map[string]string{"KAFKA_OPTS": "-Xmx1g -Dops=a=b -Dnested=${ops} -Dempty", "HOME": "/home/k"}
+	env := map[string]string{"KAFKA_OPTS": "-Xmx1g -Dops=a=b -Dnested=${ops} -Dempty", "HOME": "/srv/k"}
 	for text, want := range map[string]string{
-		"${ops}": "a=b", "${user.home}${/}x${empty}": "/home/k/x", "${nested}": "${ops}", "${{ops}}": "${{ops}}",
+		"${ops}": "a=b", "${user.home}${/}x${empty}": "/srv/k/x", "${nested}": "${ops}", "${{ops}}": "${{ops}}",
 		"$ops${ops": "$ops${ops", "x${secret}": "", "${empty}": "", "x${}": "",
 	} {
 		module := plainModule + `user_ops="` + text + `";`
