@@ -17,7 +17,7 @@ func TestDescribeTokensDoesNotCompareEveryOwnerWithEveryRenewer(t *testing.T) {
 	t.Parallel()
 	const n = 300_000
 	delta := metadata.NewDelta(metadata.EmptyImage())
-	token := &metadata.DelegationTokenRecord{TokenID: "t", Owner: "User:o", Renewers: slices.Repeat([]string{"User:r"}, n)}
+	token := &metadata.DelegationTokenRecord{Owner: "User:o", Renewers: slices.Repeat([]string{"User:r"}, n)}
 	if err := delta.Replay(token, 0); err != nil {
 		t.Fatal(err)
 	}

@@ -210,7 +210,8 @@ var securityProbes = []probe{
 	{"sasl.oauthbearer.client.credentials.client.id=own", withOAuthLogin, 0, requestsToken("POST /token own:secret")},
 	{"sasl.oauthbearer.client.credentials.client.secret=own", withOAuthLogin, 0, requestsToken("POST /token id:own")},
 	{
-		"sasl.oauthbearer.header.urlencode=true", withOAuthLogin + " sasl.oauthbearer.client.credentials.client.secret=a+b",
+		"sasl.oauthbearer.header.urlencode=true",
+		withOAuthLogin + " sasl.oauthbearer.client.credentials.client.secret=a+b",
 		0, requestsToken("POST /token id:a%2Bb"),
 	},
 	{"sasl.oauthbearer.scope=logs", withOAuthLogin, 0, requestsToken("POST /token id:secret logs")},
