@@ -599,6 +599,7 @@ func (d *loader) decideBounds() error {
 			Cause: "log end offset is below the checkpointed log start offset",
 		})
 		d.segs, d.states, d.producersDone = nil, nil, false
+		l.producers = producer.Table{} // the scan ended early, so it may have missed a marker
 		l.epochs, l.epochsStale = epoch.Cache{}, true
 	}
 	if len(d.segs) == 0 {
