@@ -199,8 +199,9 @@ func (j *checker) read(
 		j.truncations++
 	}
 	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
+	// An empty follower returns to its leader's log start offset.
 	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible &&
-		!p.uncleanBetween(m.startIn, p.leaderEpoch)
+		!p.uncleanBetween(m.startIn, p.leaderEpoch) && one.Role().Kind == core.RoleLeader
 	if pos.LogStart != start && seenBefore { // use the replica's epoch, which may lag
 		m.startIn = m.seenIn
 	}

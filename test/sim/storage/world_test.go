@@ -490,7 +490,7 @@ func (w *world) truncate(p *part, back int) error {
 	}
 	p.doubt(x)
 	err := l.TruncateTo(x, "test")
-	if l.Err() != nil {
+	if l.Err() != nil || log.IsFull(err) { // a full disk leaves the log unchanged
 		return nil
 	}
 	if err != nil {
