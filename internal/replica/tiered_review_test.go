@@ -115,3 +115,56 @@ func TestReviewSoleReplicaWithAShorterLogKeepsUploadedRecords(t *testing.T) {
 		c.expectRemote(0, 90)
 	})
 }
+
+// A leader that has lost the epochs of its remote records must not guess where an earlier epoch ends.
+func TestReviewLostEpochsDoNotHideADivergence(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.write(1, 30)
+		c.broker(2).paused.Store(true)
+		c.broker(1).fenced.Store(true) // uploads nothing more
+		c.write(1, 70)
+		c.broker(1).paused.Store(true)
+		c.elect(2)
+		c.write(2, 80)
+		c.keepLocal(2)
+		settle(5 * time.Second)
+		c.expectLog(2, 0, 60, 80)
+		c.keepLocal(-1)
+		c.storeDown()
+		c.restart(2, func(disk *vfs.Mem) { c.must(disk.Remove("/data/t-0/leader-epoch-checkpoint")) })
+		c.elect(2)
+		settle(time.Second)
+		query := []EpochQuery{{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 0}}
+		if end := c.broker(2).m.OffsetForLeaderEpoch(query)[0]; end.Err == nil && end.Offset > 30 {
+			t.Errorf("OffsetForLeaderEpoch(0) = %+v, but epoch 0 ends at 30", end.OffsetAndEpoch)
+		}
+		c.broker(1).paused.Store(false)
+		c.broker(1).fenced.Store(false)
+		settle(10 * time.Second)
+		c.setFault(nil)
+		settle(time.Minute)
+		c.expectRecords(2, 0, "0-29:e0 30-79:e1")
+		t.Logf("epochs: leader %s, follower %s %+v", c.epochs(2), c.epochs(1), c.positions(1))
+		c.elect(1)
+		c.write(1, 100)
+		if got := c.readAll(1, 0); got != "0-29:e0 30-79:e1 80-99:e4" {
+			t.Errorf("after failover: %s; the manifest has the epochs %v", got, c.manifest().Epochs)
+		}
+	})
+}
+
+// The empty leader of a restored partition whose last object is damaged.
+func TestReviewDamagedLastObjectLeavesThePartitionUsable(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 50)
+		c.must(c.bucket.Store.Delete(t.Context(), []string{c.bucket.Key(tp0, c.manifest().Entries[4].Object)}))
+		c.restart(1, wipe)
+		c.elect(1)
+		settle(time.Hour)
+		if got := c.readAll(1, 0); got != "0-39:e0 56" && got != "0-39:e0" {
+			_, err := c.broker(1).partition("t").deleteRecords(50)
+			t.Errorf("read %q; DeleteRecords: %v", got, err)
+		}
+	})
+}
