@@ -227,26 +227,23 @@ func (r *Restore) createTopics(ctx context.Context) error {
 // awaitLeaders waits until every partition has a leader. A restored one responds only after it has claimed its
 // manifest.
 func (r *Restore) awaitLeaders(ctx context.Context) error {
-	var names []string
-	for _, t := range r.Topics {
-		names = append(names, t.Topic)
-	}
 	most, deadline := 0, time.Now().Add(leaderWait)
 	for {
 		limited, cancel := context.WithTimeout(ctx, QueryTimeout)
-		ends, _ := kadm.NewClient(r.client).ListEndOffsets(limited, names...)
+		ends := r.endOffsets(limited)
 		cancel()
 		ready, total, waiting := 0, 0, ""
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
-				if !t.Tiered && t.Exists {
-					continue // it may have fewer partitions
+				if !t.awaited(p) {
+					continue
 				}
 				total++
-				if end, ok := ends.Lookup(t.Topic, p.Partition); ok && end.Err == nil && end.Offset >= p.End {
+				id := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
+				if end, ok := ends[id]; ok && end >= p.End {
 					ready++
 				} else {
-					waiting = kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}.String()
+					waiting = id.String()
 				}
 			}
 		}
@@ -265,6 +262,46 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
+}
+
+// awaited reports whether p is expected to get a leader. An existing topic that is not tiered may have fewer
+// partitions.
+func (t *RestoredTopic) awaited(p RestoredPartition) bool {
+	return (t.Tiered || !t.Exists) && p.Damage == ""
+}
+
+// endOffsets returns the end offsets of the awaited partitions whose leaders respond.
+func (r *Restore) endOffsets(ctx context.Context) map[kafka.TopicPartition]int64 {
+	req := kmsg.NewPtrListOffsetsRequest()
+	for _, t := range r.Topics {
+		topic := kmsg.ListOffsetsRequestTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			if t.awaited(p) {
+				topic.Partitions = append(topic.Partitions,
+					kmsg.ListOffsetsRequestTopicPartition{Partition: p.Partition, CurrentLeaderEpoch: -1, Timestamp: -1})
+			}
+		}
+		if len(topic.Partitions) > 0 {
+			req.Topics = append(req.Topics, topic)
+		}
+	}
+	ends := map[kafka.TopicPartition]int64{}
+	if len(req.Topics) == 0 {
+		return ends
+	}
+	for _, shard := range r.client.RequestSharded(ctx, req) {
+		if shard.Err != nil {
+			continue
+		}
+		for _, t := range shard.Resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range t.Partitions {
+				if p.ErrorCode == 0 {
+					ends[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+				}
+			}
+		}
+	}
+	return ends
 }
 
 // commitOffsets restores the committed offsets. It keeps those that a group has committed in the new cluster.

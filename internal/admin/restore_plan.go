@@ -102,6 +102,8 @@ type RestoredPartition struct {
 	Bytes     int64 `json:"bytes"`
 	// Partial has the transactions of which only the records below End are restored.
 	Partial []tier.OpenTransaction `json:"partialTransactions,omitempty"`
+	// Damage describes the missing or corrupt object that prevents the partition's restore, if there is one.
+	Damage string `json:"damage,omitempty"`
 
 	ownerEpoch, lastEpoch int32 // of the manifest, and of the record before End or -1
 }
@@ -322,7 +324,12 @@ func (r *Restore) readManifests(ctx context.Context) error {
 		for i := range t.Partitions {
 			readers.Go(func() error {
 				defer func() { r.o.Progress("reading manifests", int(done.Add(1)), total) }()
-				return r.readManifest(ctx, t, &t.Partitions[i])
+				p := &t.Partitions[i]
+				err := r.readManifest(ctx, t, p)
+				if p.Damage = ""; errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) {
+					p.Damage, err = err.Error(), nil
+				}
+				return err
 			})
 		}
 	}
@@ -340,9 +347,14 @@ func (r *Restore) readManifests(ctx context.Context) error {
 func (r *Restore) readManifest(ctx context.Context, t *RestoredTopic, p *RestoredPartition) error {
 	id := kafka.TopicIDPartition{TopicID: t.ID, Partition: p.Partition}
 	m, _, err := r.bucket.Manifest(ctx, id)
-	if errors.Is(err, tier.ErrNotFound) {
-		return nil // nothing was uploaded
-	} else if err != nil {
+	if errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) {
+		var unusedErr error
+		if p.ownerEpoch, unusedErr = r.bucket.CheckUnused(ctx, id, 0); errors.Is(err, tier.ErrNotFound) ||
+			unusedErr != nil && !errors.Is(unusedErr, tier.ErrNotFound) {
+			return unusedErr // nil if nothing was uploaded
+		}
+	}
+	if err != nil {
 		return err
 	}
 	p.Start, p.End, p.Bytes, p.ownerEpoch, p.lastEpoch = m.LogStart, m.End(), m.Size(), m.Owner.LeaderEpoch, -1
@@ -355,6 +367,20 @@ func (r *Restore) readManifest(ctx context.Context, t *RestoredTopic, p *Restore
 	}
 	p.Partial, err = r.bucket.OpenTransactions(ctx, id, m, p.End)
 	return err
+}
+
+// Damaged returns an error for each partition that cannot be restored. Such a partition is created, but has no leader
+// and no committed offsets.
+func (r *Restore) Damaged() (errs []error) {
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			if p.Damage != "" {
+				errs = append(errs, fmt.Errorf("%s-%d cannot be restored: %s; %s, then run the restore again", t.Topic,
+					p.Partition, p.Damage, tier.RepairAdvice(t.Topic, p.Partition)))
+			}
+		}
+	}
+	return errs
 }
 
 // readOffsets loads the committed offsets of the restored partitions.
@@ -380,7 +406,7 @@ func (r *Restore) restoredOffsets() (offsets []tier.CommittedOffset, lowered []w
 	for _, o := range r.offsets {
 		t := topics[o.Topic]
 		if t == nil || o.Offset < 0 || o.TopicID != kafka.ZeroUUID && o.TopicID != t.ID ||
-			o.Partition < 0 || int(o.Partition) >= len(t.Partitions) {
+			o.Partition < 0 || int(o.Partition) >= len(t.Partitions) || t.Partitions[o.Partition].Damage != "" {
 			continue
 		}
 		if p := t.Partitions[o.Partition]; o.Offset > p.End {

@@ -34,7 +34,7 @@ func newTier(e *env) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e))
+	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e), newTierRepair(e))
 	return cmd
 }
 

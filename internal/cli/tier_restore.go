@@ -57,7 +57,7 @@ has finished. If it is interrupted, run it again. On a secured cluster, run it a
 					return fmt.Errorf("the restore is incomplete and can be run again: %w", d.Explain(err))
 				}
 			}
-			e.incomplete(restore.Failed...)
+			e.incomplete(append(restore.Damaged(), restore.Failed...)...)
 			return e.showRestore(restore, dryRun)
 		},
 	}
@@ -85,6 +85,10 @@ func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
 			continue
 		}
 		for _, p := range topic.Partitions {
+			if p.Damage != "" {
+				t.add(topic.Topic, p.Partition, "-", "-", "failed: damaged in the store")
+				continue
+			}
 			t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), display.Bytes(p.Bytes), note)
 		}
 	}

@@ -329,3 +329,43 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 		t.Errorf("the deleted user is back:\n%s", users)
 	}
 }
+
+func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ object, lost, keys string }{
+		"missing manifest":    {"manifest", "orders 0 0-1", "d"},
+		"missing last object": {"*1-0-*.segment", "orders 0 1-1", "a d"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			store := t.TempDir()
+			old := startTiered(t, store)
+			old.expect(createOrders, 0)
+			old.send(old.client(), "a", "b", "c")
+			old.await("tier verify", 0, "orders 0 0-1")
+			objects, err := filepath.Glob(filepath.Join(store, "tiered", "*", "0", c.object))
+			old.must(err)
+			old.expect("topic create other -c remote.storage.enable=true", 0)
+			old.await("tier verify", 0, "other 0")
+			old.Stop()
+			old.must(os.Remove(objects[0]))
+
+			n := startTiered(t, store)
+			n.expect("tier restore --all --dry-run", 1, "orders-0 cannot be restored")
+			n.expect("tier restore --all", 1, "stele tier repair orders --partition 0")
+			n.expect("topic describe other", 0)
+			n.expect("tier repair orders", 2, "--partition")
+			n.expect("tier repair orders --partition 1", 1, "no partition orders-1")
+			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
+			n.expect("tier repair orders --partition 0", 0, c.lost)
+			n.expect("tier restore --all", 0)
+			if r := n.send(n.client(), "d"); r.Offset != 2 {
+				t.Errorf("the next record got offset %d", r.Offset)
+			}
+			out := n.expect("consume orders --from earliest --stop-at-end --format %k", 0)
+			if got := strings.Join(strings.Fields(out), " "); got != c.keys {
+				t.Errorf("consumed %q, want %q", got, c.keys)
+			}
+		})
+	}
+}

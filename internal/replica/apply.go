@@ -244,14 +244,17 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 		PartitionEpoch: a.state.PartitionEpoch,
 		Replicas:       a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
 	defer p.tierRoleChanged()
+	p.synced.current = p.synced.current || l.LeaderEpoch == 0 && p.Positions().End == 0
 	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l) {
-		if !p.awaitsTier(p.Role()) {
+		waiting := p.awaitsTier(p.Role())
+		if !waiting {
 			p.beforeElection = changes.before
 		}
+		p.electedUncleanly.Store(l.Recovering || waiting && p.electedUncleanly.Load())
 		p.elected.Store(new(l.LeaderEpoch))
 		l.Leader = -1 // until tierReplica.Lead
 	} else {
-		p.beforeElection = nil
+		p.beforeElection, p.behindTier = nil, false
 	}
 	p.synced.observe(m.o.BrokerID, l)
 	if l.Leader == m.o.BrokerID {

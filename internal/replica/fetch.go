@@ -35,6 +35,7 @@ type FetchRequest struct {
 	MaxWait            time.Duration
 	Isolation          core.Isolation
 	RackID             string // of a consumer, "" unknown
+	Client             uint64 // identifies the connection; see tier.Query
 	Partitions         []FetchPartition
 }
 
@@ -286,7 +287,7 @@ func (p *Partition) read(
 	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
 	offset := in.FetchOffset
 	if d.Remote {
-		remote := tier.Query{Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne}
+		remote := tier.Query{Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client}
 		if offset, err = p.readRemote(v, remote, out); err != nil {
 			return err
 		}

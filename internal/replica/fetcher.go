@@ -662,13 +662,17 @@ func (p *Partition) describeLog() string {
 
 // appendFollowed appends the leader's records, then updates the high watermark, then the log start offset.
 func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep, error) {
-	ahead := false
+	var wait error
 	step, err := p.asFollower(q, false, func() error {
-		if len(a.Records) > 0 {
+		if q.LastFetchedEpoch == core.NoEpoch && endsInRemoteTier(p.Positions()) {
+			wait = core.ErrEpochsLost // the leader could not check for divergence
+		} else if len(a.Records) > 0 {
 			if err := p.storeFollowed(q, a); err != nil {
 				return err
 			}
-			ahead = p.Positions().End == q.FetchOffset
+			if p.Positions().End == q.FetchOffset {
+				wait = errAhead // avoid a busy loop until the metadata arrives
+			}
 		}
 		if a.HighWatermark >= 0 {
 			p.log().SetHighWatermark(core.FollowerHighWatermark(a.HighWatermark, p.Positions()))
@@ -678,8 +682,8 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep,
 		}
 		return nil
 	})
-	if ahead && err == nil && step == core.FollowAppend {
-		return core.FollowBackoff, errAhead // avoid a busy loop until the metadata arrives
+	if wait != nil && err == nil && step == core.FollowAppend {
+		return core.FollowBackoff, wait
 	}
 	return step, err
 }
@@ -689,6 +693,9 @@ var errAhead = errors.New("fetched records have a leader epoch newer than this b
 
 // truncateFollowed truncates the log at the point where it diverges from the leader's.
 func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoch) (core.FollowStep, error) {
+	if p.epochLost(diverging.Epoch) {
+		return core.FollowBackoff, core.ErrEpochsLost
+	}
 	return p.asFollower(q, true, func() error {
 		v := p.log().View()
 		pos, epochs := positionsOf(v), v.Epochs

@@ -6,6 +6,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
 )
 
 // ListOffsetsPartition is one partition of a ListOffsets request.
@@ -21,6 +22,7 @@ type ListOffsetsRequest struct {
 	ReplicaID  int32
 	Isolation  core.Isolation
 	Version    int16
+	Client     uint64 // identifies the connection; see tier.Query
 	Partitions []ListOffsetsPartition
 }
 
@@ -42,7 +44,7 @@ func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []Lis
 	}
 	if m.o.Tier != nil {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, m.o.Tier.Settings().LookupTimeout)
+		ctx, cancel = context.WithTimeout(tier.WithClient(ctx, req.Client), m.o.Tier.Settings().LookupTimeout)
 		defer cancel()
 	}
 	var remote []func()

@@ -84,6 +84,9 @@ func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (c
 	if err := role.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != core.NoEpoch, false); err != nil || epoch < 0 {
 		return unknown, err
 	}
+	if core.EpochLost(epoch, positionsOf(v), v.Epochs) {
+		return unknown, core.ErrEpochsLost
+	}
 	found, end := v.Epochs.EndOffsetFor(epoch, v.EndOffset)
 	return core.OffsetAndEpoch{Offset: end, Epoch: found}, nil
 }

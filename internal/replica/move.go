@@ -308,6 +308,11 @@ func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, er
 		return core.FollowBackoff, err
 	}
 	a := &responses[0]
+	if q.LastFetchedEpoch == core.NoEpoch && endsInRemoteTier(pos) ||
+		a.Diverging && core.EpochLost(a.DivergingEpoch.Epoch, pos, epochs) {
+		// Only a rebuild restores the epochs of a future replica.
+		return mv.failure(future.TruncateTo(pos.LogStart, "the leader epochs of its remote records are lost"))
+	}
 	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowResponse); step {
 	case core.FollowAppend:
 		return mv.appendFetched(future, q, a)
@@ -433,7 +438,7 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	// truncated.
 	if q, _, _ := mv.query(future); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
 		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch ||
-			end < q.FetchOffset {
+			end < q.FetchOffset || core.EpochLost(e, positionsOf(v), v.Epochs) {
 			return false, nil // the next fetch detects the divergence
 		}
 	}

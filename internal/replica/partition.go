@@ -43,9 +43,13 @@ type Partition struct {
 	elected atomic.Pointer[int32]          // the leader epoch for which awaitsTier holds, or nil
 	// tierReadIn is the leader epoch in which that wait has ended, and beforeElection the metadata that explains the
 	// election during the wait. Manager.applying guards both.
-	tierReadIn     int32
-	synced         syncHistory
-	beforeElection *metadata.Image
+	tierReadIn int32
+	// behindTier is set while a leader is suspended because the remote log is longer. Manager.applying guards it.
+	behindTier bool
+	// electedUncleanly describes the election in elected.
+	electedUncleanly atomic.Bool
+	synced           syncHistory
+	beforeElection   *metadata.Image
 }
 
 func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {

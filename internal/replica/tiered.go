@@ -117,7 +117,7 @@ func (p *Partition) tierRole(role *core.Role) tier.Role {
 	if role.Kind == core.RoleLeader {
 		r.Duty = tier.Leading
 	} else if p.awaitsTier(role) && *p.elected.Load() == role.LeaderEpoch {
-		r.Duty = tier.Elected
+		r.Duty, r.Unclean = tier.Elected, p.electedUncleanly.Load()
 	}
 	return r
 }
@@ -126,11 +126,18 @@ func (p *Partition) tierRole(role *core.Role) tier.Role {
 // append. Any other election does not wait for the store. The caller holds Manager.applying.
 func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
 	role := p.Role()
+	if p.behindTier {
+		return true
+	}
 	if p.tiered() == nil || l.LeaderEpoch == 0 || l.LeaderEpoch == p.tierReadIn ||
 		role.Kind == core.RoleLeader && l.LeaderEpoch <= role.LeaderEpoch+1 {
 		return false
 	}
 	pos := p.Positions()
+	// The directory may be an older copy, which nothing in it reveals.
+	if pos.End > pos.LogStart && !p.synced.current {
+		return true
+	}
 	// A replica that has only just been rebuilt lacks the markers of the transactions that are open at its end.
 	lacksMarkers := pos.End == pos.LocalLogStart && pos.LastStable < pos.HighWatermark
 	return l.Recovering || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
@@ -138,7 +145,11 @@ func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
 
 // syncHistory records whether a replica has been in sync since this process opened it. If so, an empty log at a clean
 // election means that the partition is empty. Otherwise the disk may have been wiped, or the topic restored.
-type syncHistory struct{ once, outsideISR bool }
+type syncHistory struct {
+	once, outsideISR bool
+	// current is like once, but leader epoch 0 counts only for a log that was empty in it.
+	current bool
+}
 
 // observe applies a state of the partition. A leader that waits for the store is -1 in it.
 func (h *syncHistory) observe(self int32, l core.LeaderAndISR) {
@@ -146,6 +157,7 @@ func (h *syncHistory) observe(self int32, l core.LeaderAndISR) {
 	// Membership alone proves nothing, because a restored partition starts with a full ISR.
 	addedByLeader := h.outsideISR && inISR && l.Leader >= 0
 	h.once, h.outsideISR = h.once || l.LeaderEpoch == 0 || l.Leader == self || addedByLeader, !inISR
+	h.current = h.current || l.Leader == self && l.LeaderEpoch > 0 || addedByLeader
 }
 
 // tierReplica implements tier.Replica.
@@ -173,7 +185,13 @@ func (r tierReplica) Update(role tier.Role, f func(*log.Log) error) error {
 }
 
 // Lead implements tier.Replica.
-func (r tierReplica) Lead(role tier.Role) {
+func (r tierReplica) Lead(role tier.Role) { r.reapply(role, false) }
+
+// Suspend implements tier.Replica.
+func (r tierReplica) Suspend(role tier.Role) { r.reapply(role, true) }
+
+// reapply applies the partition's metadata again, now that the log has been compared with the manifest.
+func (r tierReplica) reapply(role tier.Role, behind bool) {
 	p, m := r.p, r.p.m
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -182,7 +200,9 @@ func (r tierReplica) Lead(role tier.Role) {
 		return
 	}
 	if state, ok := topic.Partition(p.id); ok {
-		p.tierReadIn = role.LeaderEpoch
+		if p.tierReadIn, p.behindTier = role.LeaderEpoch, behind; behind {
+			p.beforeElection = m.applied
+		}
 		changes := &roleChangeLogger{logger: m.o.Logger, events: m.events, before: p.beforeElection, after: m.applied}
 		m.applyRole(assignment{topic, state}, m.now(), changes)
 		changes.done(m.applied.Offset())

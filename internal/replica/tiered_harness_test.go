@@ -67,6 +67,11 @@ var (
 // withTiers runs test with brokers 1 to n, of which broker 1 leads in epoch 0. Local segments go once uploaded.
 func withTiers(t *testing.T, n int32, test func(*testing.T, *tiers)) {
 	t.Parallel()
+	withTiersSerially(t, n, test)
+}
+
+// withTiersSerially is withTiers for a test that measures the process. Parallel tests are paused meanwhile.
+func withTiersSerially(t *testing.T, n int32, test func(*testing.T, *tiers)) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()
 		c := &tiers{
@@ -287,6 +292,12 @@ func (c *tiers) manifest() *tier.Manifest {
 	m, _, err := c.bucket.Manifest(context.Background(), tp0)
 	c.must(err)
 	return m
+}
+
+// removeObject deletes one of the partition's objects from the store.
+func (c *tiers) removeObject(name string) {
+	c.t.Helper()
+	c.must(c.bucket.Store.Delete(context.Background(), []string{c.bucket.Key(tp0, name)}))
 }
 
 func (c *tiers) expectRemote(start, end int64) {

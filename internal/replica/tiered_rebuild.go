@@ -126,3 +126,16 @@ func (f *fetchers) rebuildFollower(
 		return startAfter(p.log(), state)
 	})
 }
+
+// epochLost is core.EpochLost for the partition's log. A follower waits until its tier worker has restored the epochs.
+// It must not restart its log instead, because it may be in the ISR.
+func (p *Partition) epochLost(epoch int32) bool {
+	v := p.log().View()
+	defer v.Release()
+	return core.EpochLost(epoch, positionsOf(v), v.Epochs)
+}
+
+// endsInRemoteTier reports whether a log has remote records and no local ones.
+func endsInRemoteTier(pos core.Positions) bool {
+	return pos.LogStart < pos.LocalLogStart && pos.LocalLogStart == pos.End
+}

@@ -435,6 +435,8 @@ func TestEmptyLeaderWithTheWrongStoreLosesNothing(t *testing.T) {
 		c.setFault(func(r storeRequest, do func() error) error {
 			if r.op == "get" && r.name == "manifest" {
 				return tier.ErrNotFound
+			} else if r.op == "list" {
+				return nil
 			}
 			return do()
 		})
@@ -485,4 +487,78 @@ func TestUploadedRecordsSurviveAPowerLoss(t *testing.T) {
 		settle(5 * time.Second)
 		c.expectRecords(1, 0, "0-29:e0")
 	})
+}
+
+// A leader that has lost the epochs of its remote records must not guess where an earlier epoch ends.
+func TestLostEpochsDoNotHideADivergence(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.write(1, 30)
+		c.broker(2).paused.Store(true)
+		c.broker(1).fenced.Store(true) // uploads nothing more
+		c.write(1, 70)
+		c.broker(1).paused.Store(true)
+		c.elect(2)
+		c.write(2, 80)
+		c.keepLocal(2)
+		settle(5 * time.Second)
+		c.expectLog(2, 0, 60, 80)
+		c.keepLocal(-1)
+		c.storeDown()
+		c.restart(2, func(disk *vfs.Mem) { c.must(disk.Remove("/data/t-0/leader-epoch-checkpoint")) })
+		c.elect(2)
+		settle(time.Second)
+		query := []EpochQuery{{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 0}}
+		if end := c.broker(2).m.OffsetForLeaderEpoch(query)[0]; !errors.Is(end.Err, core.ErrEpochsLost) {
+			t.Errorf("OffsetForLeaderEpoch(0) = %+v, but epoch 0 ends at 30", end)
+		}
+		q := FollowQuery{Topic: "t", FollowPosition: core.FollowPosition{CurrentLeaderEpoch: core.NoEpoch}}
+		if end, err := c.broker(2).m.Local().EndOffset(t.Context(), q, 0); !errors.Is(err, core.ErrEpochsLost) {
+			t.Errorf("a directory move got %+v, %v", end, err)
+		}
+		c.broker(1).paused.Store(false)
+		c.broker(1).fenced.Store(false)
+		settle(10 * time.Second)
+		c.setFault(nil)
+		settle(time.Minute)
+		c.expectRecords(2, 0, "0-29:e0 30-79:e1")
+		c.elect(1)
+		c.write(1, 100)
+		if got := c.readAll(1, 0); got != "0-29:e0 30-79:e1 80-99:e4" {
+			t.Errorf("after failover: %s; the manifest has the epochs %v", got, c.manifest().Epochs)
+		}
+	})
+}
+
+// A follower that has lost the epochs of its remote records neither truncates nor appends until it has restored them.
+func TestFollowerWithLostEpochsWaitsForTheManifest(t *testing.T) {
+	for name, localSegments := range map[string]int64{"local records": 2, "no local records": 0} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 2, func(t *testing.T, c *tiers) {
+				c.keepLocal(-1)
+				c.write(1, 30)
+				c.broker(1).paused.Store(true)
+				c.elect(2)
+				c.write(2, 80)
+				c.keepLocal(localSegments)
+				c.broker(1).fenced.Store(true)
+				settle(5 * time.Second)
+				c.keepLocal(-1)
+				c.storeDown()
+				c.restart(2, func(disk *vfs.Mem) { c.must(disk.Remove("/data/t-0/leader-epoch-checkpoint")) })
+				c.broker(2).paused.Store(true)
+				c.electUncleanly(1)
+				settle(time.Minute)
+				c.write(1, 100)
+				before := c.positions(2)
+				c.catchUp(2)
+				c.expectLog(2, 0, before.LocalLogStart, 80)
+				c.setFault(nil)
+				settle(time.Minute)
+				if got, want := c.epochs(2), c.epochs(1); got != want || c.positions(2).End != 100 {
+					t.Errorf("the follower has %s and %+v, the leader %s", got, c.positions(2), want)
+				}
+			})
+		})
+	}
 }

@@ -32,6 +32,7 @@ var sentinels = []struct {
 	{core.ErrInvalidRequiredAcks, kerr.InvalidRequiredAcks},
 	{core.ErrTimedOut, kerr.RequestTimedOut},
 	{core.ErrOffsetNotAvailable, kerr.OffsetNotAvailable},
+	{core.ErrEpochsLost, kerr.KafkaStorageError},
 	{core.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
 	{core.ErrDuplicatePartition, kerr.InvalidRequest},
 	{core.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},

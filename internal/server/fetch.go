@@ -84,7 +84,7 @@ func (a *brokerAPI) fetch(
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
 		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
-		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
+		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID, Partitions: targets,
 	}
 	if len(rejected) > 0 {
 		query.MaxWait = 0 // return errors without waiting for other partitions

@@ -19,7 +19,7 @@ import (
 // and v11 add special timestamps.
 func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{
-		ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version,
+		ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version, Client: r.ConnID,
 	}
 	// Other replica ids reveal offsets above the high watermark and those of followers, as DescribeLogDirs does.
 	if req.ReplicaID != core.ConsumerID && !permitsCluster(r, security.ClusterAction) &&

@@ -30,6 +30,8 @@ const (
 	manifestName  = "manifest"
 	segmentSuffix = ".segment"
 	pageSuffix    = ".page"
+	// replacedSuffix marks a saved copy of a manifest. Only the deletion of its topic removes it.
+	replacedSuffix = ".replaced"
 
 	ownerName     = "owner"
 	topicsPrefix  = "topics/"
@@ -50,6 +52,12 @@ func (b Bucket) Key(p kafka.TopicIDPartition, name string) string {
 // objectName returns a name that was never used before.
 func objectName(start int64, leaderEpoch int32, suffix string) string {
 	return fmt.Sprintf("%020d-%d-%s%s", start, leaderEpoch, randomName(), suffix)
+}
+
+// parseObjectName returns the arguments of objectName.
+func parseObjectName(name string) (start int64, leaderEpoch int32, ok bool) {
+	_, err := fmt.Sscanf(name, "%d-%d-", &start, &leaderEpoch)
+	return start, leaderEpoch, err == nil
 }
 
 // Read decodes the document at key into v and returns its version.

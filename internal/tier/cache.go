@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 )
@@ -22,9 +23,11 @@ const (
 	maxLoads = 64
 	// errorLifetime is how long a failed download answers further reads.
 	errorLifetime = time.Second
-	// idleGrace protects an item between the fetches of one reader, so that every download makes progress even if the
-	// cache is too small for all readers.
-	idleGrace = 2 * time.Second
+	// loadGrace protects a loaded item from eviction, so that every download makes progress even if the cache is too
+	// small for all readers. Reads do not extend it, or one client could hold the whole cache.
+	loadGrace = 2 * time.Second
+	// waiterLifetime is how long a client keeps its place in the queue without another attempt.
+	waiterLifetime = time.Second
 )
 
 // pendingError is ErrPending with the download to wait for.
@@ -66,6 +69,23 @@ type cache[T any] struct {
 	limit, used int64
 	ahead       int64 // bytes that were read ahead and not used yet
 	loads       int
+	waiters     []waiter // oldest first
+}
+
+// waiter is a client whose load could not start. Capacity for one load is reserved for it, however many it needs.
+type waiter struct {
+	client    uint64
+	size      int64
+	lastTry   time.Time
+	throttled bool // by load.admit
+}
+
+// reader identifies the origin of a load.
+type reader struct {
+	// client is the connection, or 0 for the broker's own work.
+	client uint64
+	// ahead marks a read-ahead, which only uses spare capacity.
+	ahead bool
 }
 
 // item is a cache entry. value and err are immutable once done is closed; cache.mu guards the rest.
@@ -79,7 +99,7 @@ type item[T any] struct {
 
 	loading  bool
 	users    int
-	lastUse  time.Time
+	loaded   time.Time
 	finished bool // a reader has reached its end
 	ahead    bool // counted in cache.ahead
 }
@@ -88,8 +108,9 @@ type item[T any] struct {
 type load[T any] struct {
 	key  string
 	size int64
-	// ahead marks a read-ahead, which only uses spare capacity.
-	ahead bool
+	reader
+	// retained, if set, returns the size of the loaded value, which replaces size.
+	retained func(T) int64
 	// admit, if set, may delay the load. It is called with cache.mu held.
 	admit func() bool
 	run   func(context.Context) (T, error)
@@ -109,7 +130,7 @@ func (c *cache[T]) get(l load[T]) (*item[T], error) {
 	now := time.Now()
 	it := c.items[l.key]
 	if it != nil && !it.loading && it.err != nil {
-		if now.Sub(it.lastUse) < errorLifetime {
+		if now.Sub(it.loaded) < errorLifetime {
 			return nil, it.err
 		}
 		c.remove(it)
@@ -126,23 +147,25 @@ func (c *cache[T]) get(l load[T]) (*item[T], error) {
 	if it.loading {
 		return nil, pendingError{it.done}
 	}
-	it.users, it.lastUse = it.users+1, now
+	it.users++
 	c.order.MoveToBack(it.element)
 	return it, nil
 }
 
 // start begins a load, or returns nil if it must wait. The caller holds mu.
 func (c *cache[T]) start(l load[T], now time.Time) *item[T] {
-	if c.loads >= maxLoads || l.ahead && (c.loads >= maxLoads/2 || c.ahead+l.size > c.limit/2) ||
-		!c.makeRoom(l.size, now) || l.admit != nil && !l.admit() {
+	if !c.takeTurn(l, now) {
 		return nil
 	}
 	it := &item[T]{key: l.key, size: l.size, done: make(chan struct{}), loading: true, ahead: l.ahead}
 	started := c.m.spawn(func() {
 		value, err := l.run(c.m.ctx)
 		c.mu.Lock()
-		it.value, it.err, it.loading, it.lastUse, it.finished = value, err, false, time.Now(), err != nil
+		it.value, it.err, it.loading, it.loaded, it.finished = value, err, false, time.Now(), err != nil
 		c.loads--
+		if err == nil && l.retained != nil {
+			c.recharge(it, l.retained(value))
+		}
 		c.mu.Unlock()
 		close(it.done)
 		l.done()
@@ -157,16 +180,49 @@ func (c *cache[T]) start(l load[T], now time.Time) *item[T] {
 	return it
 }
 
-// makeRoom evicts items until size more bytes fit. An item that exceeds the limit fits into an empty cache. The caller
-// holds mu.
+// takeTurn reports whether l can start and still leave capacity for the clients that have waited longer. Otherwise it
+// queues l's client. The caller holds mu.
+func (c *cache[T]) takeTurn(l load[T], now time.Time) bool {
+	c.waiters = slices.DeleteFunc(c.waiters, func(w waiter) bool { return now.Sub(w.lastTry) >= waiterLifetime })
+	place, reserved, throttled := 0, int64(0), false
+	for ; place < len(c.waiters) && (l.ahead || c.waiters[place].client != l.client); place++ {
+		reserved, throttled = reserved+c.waiters[place].size, throttled || c.waiters[place].throttled
+	}
+	if l.ahead && (c.loads >= maxLoads/2 || c.ahead+l.size > c.limit/2) {
+		return false
+	}
+	// An item that exceeds the limit fits into an empty cache.
+	fits := c.loads+place < maxLoads && (c.makeRoom(reserved+l.size, now) || c.used == 0 && place == 0)
+	granted := fits && !throttled && (l.admit == nil || l.admit())
+	w := waiter{l.client, l.size, now, fits}
+	switch queued := place < len(c.waiters); {
+	case granted && queued:
+		c.waiters = slices.Delete(c.waiters, place, place+1)
+	case queued:
+		c.waiters[place] = w
+	case !granted && !l.ahead:
+		c.waiters = append(c.waiters, w)
+	}
+	return granted
+}
+
+// recharge changes the size of an item. The caller holds mu.
+func (c *cache[T]) recharge(it *item[T], size int64) {
+	if c.used += size - it.size; it.ahead {
+		c.ahead += size - it.size
+	}
+	it.size = size
+}
+
+// makeRoom evicts items until size more bytes fit, and reports whether they do. The caller holds mu.
 func (c *cache[T]) makeRoom(size int64, now time.Time) bool {
 	for e := c.order.Front(); e != nil && c.used+size > c.limit; {
 		it := e.Value.(*item[T])
-		if e = e.Next(); !it.loading && it.users == 0 && (it.finished || now.Sub(it.lastUse) >= idleGrace) {
+		if e = e.Next(); !it.loading && it.users == 0 && (it.finished || now.Sub(it.loaded) >= loadGrace) {
 			c.remove(it)
 		}
 	}
-	return c.used+size <= c.limit || c.used == 0
+	return c.used+size <= c.limit
 }
 
 func (c *cache[T]) remove(it *item[T]) {

@@ -32,7 +32,6 @@ const (
 type chunkCache struct {
 	m            *Manager
 	disk, memory *cache[*chunkFile]
-	memoryFS     vfs.FS
 	dir          string
 	wipe         sync.Once
 	short        atomic.Bool  // a log directory is short of space
@@ -52,10 +51,9 @@ type batchPosition struct{ baseOffset, position int64 }
 func newChunkCache(m *Manager) *chunkCache {
 	c := &chunkCache{
 		m: m, disk: newCache[*chunkFile](m, m.Settings().CacheBytes), memory: newCache[*chunkFile](m, 0),
-		memoryFS: vfs.NewMem(), dir: filepath.Join(m.o.Dir, "chunks"),
+		dir: filepath.Join(m.o.Dir, "chunks"),
 	}
 	c.disk.evicted = func(f *chunkFile) { _ = f.fs.Remove(f.path) } // otherwise removed at the next start
-	c.memory.evicted = c.disk.evicted
 	m.spawn(c.removeOld)
 	return c
 }
@@ -101,26 +99,32 @@ func (c *chunkCache) diskFailed(err error) error {
 	return ErrPending
 }
 
-// get returns a chunk of one of p's entries, like cache.get. With ahead it only starts the download.
-func (c *chunkCache) get(p *Partition, e Entry, chunk Chunk, ahead bool) (*openChunk, error) {
-	from, fsys := c.disk, c.m.o.FS
+// get returns a chunk of one of p's entries, like cache.get. For a read-ahead it only starts the download.
+func (c *chunkCache) get(p *Partition, e Entry, chunk Chunk, by reader) (*openChunk, error) {
+	from := c.disk
 	if !c.onDisk() {
-		from, fsys = c.memory, c.memoryFS
+		from = c.memory
 	}
 	it, err := from.get(load[*chunkFile]{
 		key: fmt.Sprint(e.Object, p.id.Partition, "@", chunk.Position), size: max(chunk.Size, minChunkCharge),
-		ahead: ahead, done: p.replica.Wake,
+		reader: by, done: p.replica.Wake,
 		admit: func() bool { return c.m.fetchQuota.take(chunk.Size, c.m.Settings().FetchRate) },
-		run:   func(ctx context.Context) (*chunkFile, error) { return c.download(ctx, fsys, p, e, chunk) },
+		run: func(ctx context.Context) (*chunkFile, error) {
+			if from == c.memory {
+				// A vfs.Mem retains removed files to simulate crashes, so each chunk has its own.
+				return c.download(ctx, vfs.NewMem(), p, e, chunk)
+			}
+			return c.download(ctx, c.m.o.FS, p, e, chunk)
+		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	if ahead {
+	if by.ahead {
 		from.release(it, false)
 		return nil, nil
 	}
-	file, err := fsys.OpenFile(it.value.path, os.O_RDONLY, 0)
+	file, err := it.value.fs.OpenFile(it.value.path, os.O_RDONLY, 0)
 	if err != nil {
 		from.release(it, true)
 		return nil, c.diskFailed(err)

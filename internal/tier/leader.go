@@ -29,20 +29,21 @@ func (w *worker) lead() error {
 	}
 	var uploaded *log.Sealed
 	for {
-		if err := w.expire(); err != nil {
-			return err
+		// Neither failed retention nor a store that denies deletions may stop uploads.
+		retentionErr := w.expire()
+		if w.owned == nil {
+			return retentionErr
 		}
 		if _, err := w.offload(w.owned.remote()); err != nil {
 			return err
 		}
-		// A store that denies deletions must not stop uploads.
 		garbageErr := w.collectGarbage()
 		if w.owned == nil {
 			return garbageErr
 		}
 		var err error
 		if uploaded, err = w.upload(uploaded); err != nil || uploaded == nil {
-			return errors.Join(err, garbageErr)
+			return errors.Join(err, retentionErr, garbageErr)
 		}
 	}
 }
@@ -134,15 +135,30 @@ func (w *worker) claim() error {
 		return err
 	}
 	defer v.Release()
+	if historyOf(v).behind(next.remote()) {
+		w.replica.Suspend(w.role)
+		return ErrRoleChanged
+	}
 	// Reconciling with an old copy would give up records that the right store still has.
 	if from := max(next.MaxEnd, v.LogStartOffset); from < v.LocalLogStartOffset {
 		return fmt.Errorf("offsets %d to %d are only in the remote tier, but %s is an outdated copy that never had "+
 			"them; check remote.log.storage.url, or give up all offsets below %d with DeleteRecords", from,
 			v.LocalLogStartOffset-1, w.m.bucket.Key(w.id, manifestName), v.LocalLogStartOffset)
 	}
+	before := next.next()
 	removed, lost, err := next.reconcile(historyOf(v), w.deletionDue(c), w.readPage)
 	if err != nil {
 		return err
+	}
+	cause := "the new leader's history differs"
+	if !removed.empty() && !w.unclean {
+		// No unclean election is known to have given up these records, and the store may have their only copy.
+		name, err := w.put(removed.from, replacedSuffix, BodyOf(Encode(before)))
+		if err != nil {
+			return err
+		}
+		next.Pending, next.KeepBelowEpoch = before.Pending, w.role.LeaderEpoch
+		cause += "; the objects are kept, and the previous manifest is saved as " + w.m.bucket.Key(w.id, name)
 	}
 	if n := len(next.Entries); n > 0 && next.Entries[n-1].Partial && !(removed.empty() && lost.empty()) {
 		if next.Producers, err = v.ProducersAt(next.End(), nil); err != nil {
@@ -153,7 +169,7 @@ func (w *worker) claim() error {
 		return err
 	}
 	if !removed.empty() {
-		w.record(ledger.RemoteLogTruncated, removed, "the new leader's history differs")
+		w.record(ledger.RemoteLogTruncated, removed, cause)
 	}
 	if !lost.empty() {
 		w.record(ledger.RemoteRecordsLost, lost, "the leader had deleted its copy, and the remote log lacks them")
@@ -197,6 +213,7 @@ func (w *worker) create() error {
 	}
 	return w.commit(&Manifest{
 		Owner: w.owner(), Sequence: 1, LogStart: h.logStart, MaxProducerID: -1, Collected: w.m.o.Now().UnixMilli(),
+		KeepBelowEpoch: w.role.LeaderEpoch,
 	})
 }
 
@@ -232,6 +249,9 @@ func (w *worker) disable() error {
 		return err
 	}
 	next.clear(v.LogStartOffset, w.deletionDue(c))
+	if next.KeepBelowEpoch > 0 {
+		next.KeepBelowEpoch, next.Collected = 0, 0
+	}
 	v.Release()
 	return w.commit(next)
 }
@@ -244,7 +264,7 @@ func (w *worker) deletionDue(c log.Config) int64 {
 // readPage waits for a page.
 func (w *worker) readPage(page Entry) (entries []Entry, err error) {
 	err = await(w.ctx, func() error {
-		entries, err = w.page(page)
+		entries, err = w.page(page, reader{})
 		return err
 	})
 	return entries, err
@@ -265,9 +285,8 @@ func (w *worker) expire() error {
 	}
 	// Retention must not count what DeleteRecords has removed.
 	next := w.owned.next()
-	if err := next.expire(start, w.deletionDue(c), w.readPage); err != nil {
-		return err
-	}
+	next.expire(start, w.deletionDue(c), w.readPage)
+	var pageErr error
 	if c.Cleanup.Deletes() {
 		now := w.m.o.Now().UnixMilli()
 		var tail []Entry
@@ -276,24 +295,20 @@ func (w *worker) expire() error {
 			tail = append(tail, Entry{End: s.EndOffset, Size: s.Size, MaxTimestamp: s.LargestTimestamp, Uploaded: now})
 			size += s.Size
 		}
-		retained, err := next.retainedStart(Retention{c.RetentionMs, c.RetentionBytes}, now, tail, size, w.readPage)
-		if err != nil {
-			return err
-		}
+		var retained int64
+		retained, pageErr = next.retainedStart(Retention{c.RetentionMs, c.RetentionBytes}, now, tail, size, w.readPage)
 		if retained > start && retained <= hw {
 			err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdvanceLogStart(retained, "retention") })
 			if err != nil {
 				return err
 			}
-			if err := next.expire(retained, w.deletionDue(c), w.readPage); err != nil {
-				return err
-			}
+			next.expire(retained, w.deletionDue(c), w.readPage)
 		}
 	}
 	if next.LogStart == w.owned.LogStart {
-		return nil
+		return pageErr
 	}
-	return w.commit(next)
+	return errors.Join(pageErr, w.commit(next))
 }
 
 // upload copies the next segment and commits it. It returns nil if none is due. previous is the last result.
@@ -432,9 +447,16 @@ func (w *worker) releaseOrphans(next *Manifest, now time.Time) error {
 		return err
 	}
 	v.Release()
-	entries, err := w.m.bucket.Entries(w.ctx, w.id, next)
-	if err != nil {
-		return err
+	entries := slices.Clone(next.Entries)
+	var unreadable []Entry
+	for _, page := range next.Pages {
+		more, err := w.m.bucket.Page(w.ctx, w.id, page)
+		if damaged(err) {
+			unreadable = append(unreadable, page)
+		} else if err != nil {
+			return err
+		}
+		entries = append(entries, more...)
 	}
 	known := map[string]bool{}
 	for _, e := range append(entries, next.Pages...) {
@@ -447,8 +469,11 @@ func (w *worker) releaseOrphans(next *Manifest, now time.Time) error {
 	prefix, due, full := w.m.bucket.Key(w.id, ""), w.deletionDue(c), errors.New("too many pending deletions")
 	err = w.m.bucket.Store.List(w.ctx, prefix, func(o Object) error {
 		name := strings.TrimPrefix(o.Key, prefix)
-		if !known[name] && (strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix) ||
-			strings.HasSuffix(name, tmpSuffix)) {
+		start, leaderEpoch, ok := parseObjectName(name)
+		keep := known[name] || ok && (leaderEpoch < next.KeepBelowEpoch ||
+			slices.ContainsFunc(unreadable, func(page Entry) bool { return page.Start <= start && start < page.End }))
+		if strings.HasSuffix(name, tmpSuffix) && !known[name] ||
+			!keep && (strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix)) {
 			next.release(due, Entry{Object: name})
 		}
 		if next.Collected == 0 {

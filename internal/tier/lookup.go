@@ -12,6 +12,7 @@ import (
 type search struct {
 	p   *Partition
 	ctx context.Context
+	by  reader
 	// The search covers the offsets [from, to), and the entries that start below localStart.
 	from, to, localStart int64
 	// timestamp is the lowest one of interest.
@@ -24,10 +25,22 @@ type search struct {
 	ok    bool
 }
 
+type clientKey struct{}
+
+// WithClient returns a context whose lookups count as those of client; see Query.Client.
+func WithClient(ctx context.Context, client uint64) context.Context {
+	return context.WithValue(ctx, clientKey{}, client)
+}
+
+func readerOf(ctx context.Context) reader {
+	client, _ := ctx.Value(clientKey{}).(uint64)
+	return reader{client: client}
+}
+
 // OffsetForTime returns the first remote record with a timestamp of at least ts. ok is false if the caller must search
 // the local log. It waits for the store until ctx is done.
 func (p *Partition) OffsetForTime(ctx context.Context, v *log.View, ts int64) (f log.Found, ok bool, err error) {
-	s := &search{p: p, ctx: ctx, timestamp: ts, first: true}
+	s := &search{p: p, ctx: ctx, by: readerOf(ctx), timestamp: ts, first: true}
 	err = s.run(v)
 	return s.found, s.ok, err
 }
@@ -35,7 +48,7 @@ func (p *Partition) OffsetForTime(ctx context.Context, v *log.View, ts int64) (f
 // MaxTimestamp returns the first remote record with the largest timestamp, if that is at least ts. It waits for the
 // store until ctx is done.
 func (p *Partition) MaxTimestamp(ctx context.Context, v *log.View, ts int64) (f log.Found, ok bool, err error) {
-	s := &search{p: p, ctx: ctx, timestamp: ts}
+	s := &search{p: p, ctx: ctx, by: readerOf(ctx), timestamp: ts}
 	if err := s.run(v); err != nil || !s.ok {
 		return log.Found{}, false, err
 	}
@@ -60,7 +73,7 @@ func (s *search) run(v *log.View) error {
 			continue
 		}
 		var entries []Entry
-		if err := await(s.ctx, func() (err error) { entries, err = s.p.page(page); return err }); err != nil {
+		if err := await(s.ctx, func() (err error) { entries, err = s.p.page(page, s.by); return err }); err != nil {
 			return err
 		}
 		if err := s.entries(entries); err != nil {
@@ -93,7 +106,7 @@ func (s *search) entries(entries []Entry) error {
 			continue
 		}
 		var t *Trailer
-		if err := await(s.ctx, func() (err error) { t, err = s.p.trailer(e, false); return err }); err != nil {
+		if err := await(s.ctx, func() (err error) { t, err = s.p.trailer(e, s.by); return err }); err != nil {
 			return err
 		}
 		for _, c := range t.chunksFrom(s.from) {
@@ -111,7 +124,7 @@ func (s *search) entries(entries []Entry) error {
 
 // chunk examines the records of one chunk.
 func (s *search) chunk(e Entry, c Chunk) error {
-	chunk, err := s.p.m.chunks.get(s.p, e, c, false)
+	chunk, err := s.p.m.chunks.get(s.p, e, c, s.by)
 	if err != nil {
 		return err
 	}

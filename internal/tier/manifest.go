@@ -75,6 +75,9 @@ type Manifest struct {
 	// Producers is the producer snapshot at End() if the last entry is Partial.
 	Producers []byte     `json:"producers,omitempty"`
 	Pending   []Deletion `json:"pending,omitempty"`
+	// KeepBelowEpoch exempts the objects of earlier leader epochs from the orphan check. They may be the only copy of
+	// records that a lost or replaced manifest referenced.
+	KeepBelowEpoch int32 `json:"keepBelowEpoch,omitempty"`
 	// Collected is when the partition's objects were last listed to find orphans (Unix ms). 0 requests a listing.
 	Collected int64 `json:"collected"`
 }
@@ -190,10 +193,11 @@ func (m *Manifest) release(due int64, entries ...Entry) {
 	}
 }
 
-// expire raises the log start offset and releases the objects below it.
-func (m *Manifest) expire(start, due int64, read pageReader) error {
+// expire raises the log start offset and releases the objects below it. The objects of an unreadable page are left to
+// the orphan check.
+func (m *Manifest) expire(start, due int64, read pageReader) {
 	if start <= m.LogStart {
-		return nil
+		return
 	}
 	for len(m.Pages) > 0 && m.Pages[0].Start < start {
 		page := m.Pages[0]
@@ -202,8 +206,10 @@ func (m *Manifest) expire(start, due int64, read pageReader) error {
 			continue
 		}
 		entries, err := read(page)
-		if err != nil {
-			return err
+		if err != nil && page.End > start {
+			break
+		} else if err != nil {
+			m.Collected = 0
 		}
 		kept := entriesFrom(entries, start)
 		m.release(due, entries[:len(entries)-len(kept)]...)
@@ -219,7 +225,6 @@ func (m *Manifest) expire(start, due int64, read pageReader) error {
 	m.release(due, m.Entries[:len(m.Entries)-len(kept)]...)
 	m.Entries, m.LogStart = kept, start
 	m.trimEpochs()
-	return nil
 }
 
 // trimEpochs drops the epochs and the producer state that no entry needs.
@@ -277,6 +282,12 @@ func historyOf(v *log.View) history {
 	return history{v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs}
 }
 
+// behind reports whether the log is a strict prefix of the remote log r.
+func (h history) behind(r log.Remote) bool {
+	common, ok := r.CommonEnd(h.epochs, h.end)
+	return h.end < r.End && (h.end == h.logStart || h.end <= r.Start || ok && common == h.end)
+}
+
 // offsetRange is the offsets [from, to).
 type offsetRange struct{ from, to int64 }
 
@@ -305,7 +316,8 @@ func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, lo
 }
 
 // retainedStart returns the log start offset that retention allows. tail has the sealed local segments above End(),
-// and tailSize is the size of all local batches above End(), so that each offset counts once.
+// and tailSize is the size of all local batches above End(), so that each offset counts once. An unreadable page
+// expires only as a whole; the offset is valid even with its error.
 func (m *Manifest) retainedStart(
 	limit Retention, nowMs int64, tail []Entry, tailSize int64, read pageReader,
 ) (int64, error) {
@@ -329,7 +341,10 @@ func (m *Manifest) retainedStart(
 	}
 	for _, page := range m.Pages {
 		entries, err := read(page)
-		if err != nil || !drop(entries...) {
+		if err != nil {
+			entries = []Entry{page}
+		}
+		if !drop(entries...) {
 			return start, err
 		}
 	}

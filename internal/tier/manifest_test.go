@@ -66,7 +66,8 @@ func TestTransitionsMatchAList(t *testing.T) {
 			var err error
 			switch inside := m.LogStart + 1 + rng.Int64N(m.End()-m.LogStart+5); rng.IntN(20) {
 			case 0:
-				err, want = m.expire(inside, 0, read), entriesFrom(want, inside)
+				m.expire(inside, 0, read)
+				want = entriesFrom(want, inside)
 			case 1:
 				err = m.truncate(inside, 0, read)
 				want = slices.DeleteFunc(want, func(e Entry) bool { return e.Start >= inside })
@@ -108,8 +109,8 @@ func TestPendingDeletionsAreBounded(t *testing.T) {
 	for i := range int64(maxPending + 10) {
 		m.Entries = append(m.Entries, Entry{Object: fmt.Sprint(i), Start: i, End: i + 1})
 	}
-	if err := m.expire(m.End(), 0, nil); err != nil || len(m.Pending) != maxPending || m.Collected != 0 {
-		t.Errorf("%d pending deletions, listed at %d, %v", len(m.Pending), m.Collected, err)
+	if m.expire(m.End(), 0, nil); len(m.Pending) != maxPending || m.Collected != 0 {
+		t.Errorf("%d pending deletions, listed at %d", len(m.Pending), m.Collected)
 	}
 }
 

@@ -37,6 +37,8 @@ const (
 type Role struct {
 	Duty        Duty
 	LeaderEpoch int32
+	// Unclean is set for an Elected replica that was not in the ISR.
+	Unclean bool
 }
 
 // ErrRoleChanged is returned by Replica.Update if the role is no longer current.
@@ -50,6 +52,8 @@ type Replica interface {
 	Update(role Role, f func(*log.Log) error) error
 	// Lead makes an Elected replica the leader, unless the role has changed.
 	Lead(role Role)
+	// Suspend makes a leader Elected again, unless the role has changed.
+	Suspend(role Role)
 	// Wake wakes the fetches that wait for a download.
 	Wake()
 }
@@ -146,6 +150,10 @@ type worker struct {
 	version Version
 	// electedAt is when the replica began to wait as Elected.
 	electedAt time.Time
+	// incomplete is set while an Elected replica is known to lack uploaded records or their transaction markers.
+	incomplete bool
+	// unclean is set from an unclean election until the replica follows again.
+	unclean bool
 }
 
 // run performs rounds until ctx is done.
@@ -192,8 +200,9 @@ func (w *worker) round(ctx context.Context) error {
 		w.owned = nil
 	}
 	if role.Duty == Elected && w.role.Duty != Elected {
-		w.electedAt = time.Now()
+		w.electedAt, w.incomplete = time.Now(), false
 	}
+	w.unclean = role.Unclean || w.unclean && role.Duty != Following
 	w.ctx, w.role, w.enabled = ctx, role, enabled
 	switch {
 	case !enabled:

@@ -26,6 +26,8 @@ type Query struct {
 	Offset, Bound int64
 	MaxBytes      int
 	MinOneBatch   bool
+	// Client identifies the connection. Clients take turns when downloads have to wait.
+	Client uint64
 }
 
 // Records is the result of a read. It must be released, which invalidates Data.
@@ -58,7 +60,7 @@ func (p *Partition) Read(v *log.View, q Query) (*Records, error) {
 		if err != nil {
 			return nil, err
 		}
-		e, t, err := p.segmentAt(m, r.Offset, false)
+		e, t, err := p.segmentAt(m, r.Offset, reader{client: q.Client})
 		if err != nil {
 			return nil, err
 		}
@@ -73,7 +75,7 @@ func (p *Partition) Read(v *log.View, q Query) (*Records, error) {
 
 // readChunk fills r from one chunk, and reads ahead up to the offset aheadTo if the reader is sequential.
 func (p *Partition) readChunk(r *Records, q Query, m *Manifest, e Entry, t *Trailer, c Chunk, aheadTo int64) error {
-	chunk, err := p.m.chunks.get(p, e, c, false)
+	chunk, err := p.m.chunks.get(p, e, c, reader{client: q.Client})
 	p.mu.Lock()
 	sequential := c.Start > 0 && slices.Contains(p.chunkEnds[:], c.Start)
 	p.mu.Unlock()
@@ -122,13 +124,13 @@ func (p *Partition) readAhead(m *Manifest, from, to int64) {
 		if from >= to {
 			return
 		}
-		e, t, err := p.segmentAt(m, from, true)
+		e, t, err := p.segmentAt(m, from, reader{ahead: true})
 		if err != nil {
 			return
 		}
 		chunks := t.chunksFrom(from)
 		if from = e.End; len(chunks) > 0 {
-			_, _ = p.m.chunks.get(p, e, chunks[0], true) // the reader gets any error when it arrives
+			_, _ = p.m.chunks.get(p, e, chunks[0], reader{ahead: true}) // the reader gets any error on arrival
 			from = min(from, chunks[0].End)
 		}
 	}
@@ -178,22 +180,22 @@ func (p *Partition) covering(v *log.View, offset int64) (m *Manifest, end int64,
 }
 
 // segmentAt returns the entry that contains offset, and its trailer without the producer state.
-func (p *Partition) segmentAt(m *Manifest, offset int64, ahead bool) (Entry, *Trailer, error) {
-	e, err := m.find(offset, p.page)
+func (p *Partition) segmentAt(m *Manifest, offset int64, by reader) (Entry, *Trailer, error) {
+	e, err := m.find(offset, func(page Entry) ([]Entry, error) { return p.page(page, by) })
 	if err != nil {
 		return e, nil, err
 	}
-	t, err := p.trailer(e, ahead)
+	t, err := p.trailer(e, by)
 	return e, t, err
 }
 
-func (p *Partition) trailer(e Entry, ahead bool) (*Trailer, error) {
+func (p *Partition) trailer(e Entry, by reader) (*Trailer, error) {
 	if e.Lost() {
 		return &Trailer{}, nil
 	}
 	return p.m.trailers.value(load[*Trailer]{
-		key: p.m.bucket.Key(p.id, e.Object), size: min(e.TrailerSize, documentCacheBytes/16), ahead: ahead,
-		done: p.replica.Wake,
+		key: p.m.bucket.Key(p.id, e.Object), size: min(e.TrailerSize, documentCacheBytes/16), reader: by,
+		retained: retainedSize, done: p.replica.Wake,
 		run: func(ctx context.Context) (*Trailer, error) {
 			t, err := p.m.bucket.Trailer(ctx, p.id, e)
 			if err != nil {
@@ -205,13 +207,17 @@ func (p *Partition) trailer(e Entry, ahead bool) (*Trailer, error) {
 	})
 }
 
+// retainedSize returns about the memory of a cached trailer and its cache entry.
+func retainedSize(t *Trailer) int64 { return int64(512 + 48*cap(t.Chunks) + 24*cap(t.Aborted)) }
+
 // pageBytes is about the memory of a decoded page.
 const pageBytes = pageEntries * 112
 
-// page is a pageReader that does not wait.
-func (p *Partition) page(page Entry) ([]Entry, error) {
+// page returns the entries of a page without waiting, like cache.get.
+func (p *Partition) page(page Entry, by reader) ([]Entry, error) {
 	return p.m.pages.value(load[[]Entry]{
-		key: fmt.Sprint(p.m.bucket.Key(p.id, page.Object), "@", page.Start), size: pageBytes, done: p.replica.Wake,
+		key: fmt.Sprint(p.m.bucket.Key(p.id, page.Object), "@", page.Start), size: pageBytes, reader: by,
+		done: p.replica.Wake,
 		run: func(ctx context.Context) ([]Entry, error) {
 			entries, err := p.m.bucket.Page(ctx, p.id, page)
 			if err != nil {

@@ -79,57 +79,112 @@ func (s *State) markers() (all []record.EndTxnMarker) {
 	return all
 }
 
-// electedWait is how long an uncleanly elected leader that has records waits for the store.
-const electedWait = 30 * time.Second
+// These limit how long an elected replica that has records waits for the store.
+const (
+	cleanWait   = 2 * time.Second
+	uncleanWait = 30 * time.Second
+)
 
 // takeOver lets an Elected replica lead once it has continued the remote log or knows that it cannot. An empty replica
-// waits indefinitely, because its first append would replace the whole remote log.
+// waits indefinitely, because its first append would replace the whole remote log. So does an incomplete one.
 func (w *worker) takeOver() error {
 	h, err := w.history()
 	if err != nil {
 		return err
 	}
-	empty, deadline := h.end == h.logStart, w.electedAt.Add(electedWait)
-	if !empty {
+	// Only stable records are uploaded, so a transaction that began in the remote tier is complete.
+	open, err := w.openBelow(h.localStart)
+	if err != nil {
+		return err
+	}
+	w.incomplete = w.incomplete || h.end == h.logStart || len(open) > 0
+	deadline := w.electedAt.Add(cleanWait)
+	if w.role.Unclean {
+		deadline = w.electedAt.Add(uncleanWait)
+	}
+	if !w.incomplete {
 		var cancel context.CancelFunc
 		w.ctx, cancel = context.WithDeadline(w.ctx, deadline)
 		defer cancel()
 	}
-	if err = w.continueRemote(); err == nil || !empty && !time.Now().Before(deadline) {
+	if err = w.continueRemote(); err == nil || !w.incomplete && !time.Now().Before(deadline) {
 		w.replica.Lead(w.role)
 		return err
+	}
+	if damaged(err) {
+		err = fmt.Errorf("%w; %s", err, RepairAdvice(w.topic, w.id.Partition))
 	}
 	return fmt.Errorf("the new leader may lack uploaded records, so the partition is unavailable for now: %w", err)
 }
 
-// continueRemote moves the log to the end of the remote log if it is a prefix of it.
+// openBelow returns the producers whose open transaction in the local log began below offset.
+func (w *worker) openBelow(offset int64) (producers []int64, err error) {
+	_, v, err := w.view()
+	if err != nil {
+		return nil, err
+	}
+	defer v.Release()
+	if v.LastStableOffset >= offset {
+		return nil, nil
+	}
+	snapshot, err := v.ProducersAt(v.EndOffset, nil)
+	if err != nil {
+		return nil, err
+	}
+	table, err := producer.ParseSnapshot(snapshot)
+	for _, open := range table.Open {
+		if open.First < offset {
+			producers = append(producers, open.ProducerID)
+		}
+	}
+	return producers, err
+}
+
+// continueRemote moves the log to the end of the remote log if it is a prefix of it, and completes the transactions
+// that are open there. It can be repeated after a failure or a crash at any point.
 func (w *worker) continueRemote() error {
 	if err := w.m.writable(w.ctx); err != nil {
-		return err
-	}
-	m, err := w.acquire()
-	if errors.Is(err, ErrNotFound) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	// Fence the previous leader first, or it could upload past the offset at which this one continues.
-	if err := w.commit(m); err != nil {
-		return err
-	}
-	r := m.remote()
-	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(r) }); err != nil {
 		return err
 	}
 	h, err := w.history()
 	if err != nil {
 		return err
 	}
-	common, ok := r.CommonEnd(h.epochs, h.end)
-	isPrefix := h.end == h.logStart || h.end <= r.Start || ok && common == h.end
-	if !isPrefix || h.end > r.End {
+	m, err := w.acquire()
+	if errors.Is(err, ErrNotFound) {
+		if h.end > h.logStart {
+			return nil
+		}
+		_, err := w.m.bucket.CheckUnused(w.ctx, w.id, h.end)
+		return err
+	} else if err != nil {
+		return err
+	}
+	r := m.remote()
+	w.incomplete = w.incomplete || h.behind(r)
+	// Fence the previous leader first, or it could upload past the offset at which this one continues.
+	if err := w.commit(m); err != nil {
+		return err
+	}
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(r) }); err != nil {
+		return err
+	}
+	if h, err = w.history(); err != nil {
+		return err
+	}
+	if h.behind(r) {
+		if err := w.startAfter(m, h); err != nil {
+			return err
+		}
+	} else if common, ok := r.CommonEnd(h.epochs, h.end); !ok || common < r.End {
 		return nil
 	}
+	return w.completeTransactions(m)
+}
+
+// startAfter replaces the log h with an empty one at the end of m.
+func (w *worker) startAfter(m *Manifest, h history) (err error) {
+	r := m.remote()
 	if last, ok := r.Epochs.Latest(); ok && last.Epoch > w.role.LeaderEpoch {
 		return fmt.Errorf("the remote log has records of leader epoch %d, above the current epoch %d; a restore must "+
 			"start with a higher one", last.Epoch, w.role.LeaderEpoch)
@@ -143,12 +198,30 @@ func (w *worker) continueRemote() error {
 	s.Remote.Start = max(r.Start, h.logStart)
 	s.Remote.Epochs = s.Remote.Epochs.Range(s.Remote.Start, r.End)
 	err = w.replica.Update(w.role, func(l *log.Log) error {
-		if h.end < r.End {
-			if err := l.StartAfterRemote(s.Remote, s.Producers, "continuing at the end of the remote log"); err != nil {
-				return err
-			}
-		}
+		return l.StartAfterRemote(s.Remote, s.Producers, "continuing at the end of the remote log")
+	})
+	if err == nil {
+		w.record(ledger.RemoteLogContinued, offsetRange{h.end, r.End}, "the new leader did not have these offsets")
+	}
+	return err
+}
+
+// completeTransactions appends the missing markers of the transactions that began in m, which is a prefix of the log.
+func (w *worker) completeTransactions(m *Manifest) error {
+	open, err := w.openBelow(m.End())
+	if err != nil || len(open) == 0 || m.LogStart == m.End() {
+		return err
+	}
+	w.incomplete = true
+	s, err := w.m.bucket.stateFrom(w.ctx, w.id, m, m.End())
+	if err != nil {
+		return err
+	}
+	return w.replica.Update(w.role, func(l *log.Log) error {
 		for _, marker := range s.markers() {
+			if !slices.Contains(open, marker.ProducerID) {
+				continue
+			}
 			batch := record.NewEndTxnBatch(marker, w.m.o.Now().UnixMilli())
 			_, err := l.AppendAsLeader(batch, w.role.LeaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator})
 			if err != nil {
@@ -157,8 +230,4 @@ func (w *worker) continueRemote() error {
 		}
 		return nil
 	})
-	if err == nil && h.end < r.End {
-		w.record(ledger.RemoteLogContinued, offsetRange{h.end, r.End}, "the new leader did not have these offsets")
-	}
-	return err
 }

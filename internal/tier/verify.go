@@ -74,8 +74,8 @@ func (b Bucket) Verify(
 	}
 	for _, e := range append(entries, m.Entries...) {
 		if e.Lost() {
-			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election", e.Start,
-				e.End-1))
+			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election or repair",
+				e.Start, e.End-1))
 			continue
 		}
 		if err := note(e, b.verifyObject(ctx, p, e, sizes, data)); err != nil {

@@ -116,6 +116,9 @@ func (r *Role) CheckFetchRole(q FetchQuery) error {
 // start is out of range even if its epoch also diverges (KAFKA-12996).
 func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache) (FetchDecision, error) {
 	if q.LastFetchedEpoch >= 0 {
+		if q.FetchOffset >= pos.LogStart && EpochLost(q.LastFetchedEpoch, pos, epochs) {
+			return FetchDecision{}, ErrEpochsLost
+		}
 		found, end := epochs.EndOffsetFor(q.LastFetchedEpoch, pos.End)
 		if found < 0 || end < 0 || q.FetchOffset < pos.LogStart {
 			return FetchDecision{}, r.outOfRange(q, pos, epochs)
@@ -148,6 +151,13 @@ func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error
 	return e
 }
 
+// EpochLost reports whether the end of leader epoch e may lie among remote records that epochs does not cover, as after
+// the loss of the epoch checkpoint. epochs.EndOffsetFor would then return a guess (KAFKA-20770).
+func EpochLost(e int32, pos Positions, epochs epoch.Cache) bool {
+	first, ok := epochs.Earliest()
+	return pos.LogStart < pos.LocalLogStart && (!ok || first.StartOffset > pos.LogStart && e < first.Epoch)
+}
+
 // EndOffsetForEpoch implements OffsetForLeaderEpoch. It returns -1 for both fields if the epoch is unknown. The offset
 // may exceed the high watermark.
 func (r *Role) EndOffsetForEpoch(
@@ -155,6 +165,9 @@ func (r *Role) EndOffsetForEpoch(
 ) (OffsetAndEpoch, error) {
 	if err := r.Check(current, current != NoEpoch, true); err != nil {
 		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, err
+	}
+	if requested >= 0 && EpochLost(requested, pos, epochs) {
+		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, ErrEpochsLost
 	}
 	found, end := epochs.EndOffsetFor(requested, pos.End)
 	return OffsetAndEpoch{Offset: end, Epoch: found}, nil

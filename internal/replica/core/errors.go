@@ -30,6 +30,8 @@ var (
 	ErrDuplicatePartition = errors.New("partition named more than once in the request")
 	// ErrOffsetMovedToTieredStorage: a replica fetched below the local log start offset.
 	ErrOffsetMovedToTieredStorage = errors.New("offset moved to tiered storage")
+	// ErrEpochsLost: the result depends on leader epochs that the replica has not restored from the remote tier yet.
+	ErrEpochsLost = errors.New("the leader epochs of remote records are unknown until the manifest has been read")
 	// ErrPolicyViolation: the topic's cleanup.policy does not permit the operation.
 	ErrPolicyViolation = errors.New("cleanup.policy does not contain delete")
 	// ErrTxnUnverified: the transaction coordinator was unavailable to verify the partition. Nothing was written; the

@@ -1,0 +1,237 @@
+package replica
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/tier"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+func TestDamagedPageStopsNeitherUploadsNorDeleteRecords(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.RetentionMs = 7 * 24 * 3600_000 })
+		c.write(1, 1300)
+		page := c.manifest().Pages[0]
+		c.removeObject(page.Object)
+		c.restart(1, nil)
+		c.elect(1)
+		settle(5 * time.Second)
+		c.write(1, 1350)
+		c.expectRemote(0, 1350)
+		c.deleteRecords(1, 100) // inside the page
+		c.write(1, 1400)
+		c.expectRemote(100, 1400)
+		segments := c.segmentObjects()
+		settle(time.Hour + time.Minute)
+		c.expectObjects(segments)
+		c.deleteRecords(1, page.End+100)
+		c.expectRemote(page.End+100, 1400)
+		c.expectNoGarbage()
+	})
+}
+
+func (c *tiers) segmentObjects() []string {
+	return slices.DeleteFunc(c.objects(c.bucket.Key(tp0, "")), func(key string) bool {
+		return !strings.HasSuffix(key, ".segment")
+	})
+}
+
+func (c *tiers) expectObjects(keys []string) {
+	c.t.Helper()
+	have := c.segmentObjects()
+	for _, key := range keys {
+		if !slices.Contains(have, key) {
+			c.t.Fatalf("%s was deleted", key)
+		}
+	}
+}
+
+func (c *tiers) expectNoLeader() {
+	c.t.Helper()
+	if _, err := c.produce(1, record.BuilderOptions{}); !errors.Is(err, core.ErrNotLeaderOrFollower) {
+		c.t.Fatalf("produce returned %v", err)
+	}
+}
+
+// rollBack uploads offsets 0 to 89, then restarts the only replica with a copy of its disk from offset 30.
+func (c *tiers) rollBack(cleanShutdown bool) {
+	c.keepLocal(-1)
+	c.write(1, 30)
+	old := c.broker(1).fs.CrashClone(vfs.LoseNothing, 0)
+	if cleanShutdown {
+		c.stop(c.broker(1))
+		old = c.broker(1).fs.CrashClone(vfs.LoseNothing, 0)
+		c.restart(1, nil)
+		c.elect(1)
+		settle(time.Second)
+	}
+	c.write(1, 100)
+	c.expectRemote(0, 90)
+	c.broker(1).fs = old
+	c.restart(1, nil)
+}
+
+func TestSoleReplicaWithAnOlderDiskContinuesAtTheRemoteEnd(t *testing.T) {
+	for name, cleanShutdown := range map[string]bool{"crash": false, "clean shutdown": true} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 1, func(t *testing.T, c *tiers) {
+				c.rollBack(cleanShutdown)
+				c.setFault(func(_ storeRequest, do func() error) error {
+					<-time.After(100 * time.Millisecond)
+					return do()
+				})
+				c.elect(1)
+				c.expectNoLeader()
+				settle(time.Minute)
+				c.expectRemote(0, 90)
+				c.expectLog(1, 0, 90, 90)
+			})
+		})
+	}
+}
+
+func TestRestartedLeaderWaitsOnlyBrieflyForTheStore(t *testing.T) {
+	for name, fault := range map[string]func(storeRequest, func() error) error{
+		"errors":      func(storeRequest, func() error) error { return errStore },
+		"no response": func(r storeRequest, _ func() error) error { <-r.ctx.Done(); return r.ctx.Err() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 1, func(t *testing.T, c *tiers) {
+				c.write(1, 30)
+				c.setFault(fault)
+				c.restart(1, nil)
+				c.elect(1)
+				settle(3 * time.Second)
+				c.write(1, 40)
+			})
+		})
+	}
+}
+
+func TestLeaderThatFindsALongerRemoteLogLaterContinuesAtItsEnd(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.rollBack(false)
+		c.storeDown()
+		c.elect(1)
+		settle(5 * time.Second)
+		c.setFault(nil)
+		settle(5 * time.Second)
+		c.write(1, 110)
+		c.expectRecords(1, 0, "0-89:e0 90-109:e2")
+	})
+}
+
+func TestOverwrittenRemoteRecordsStayInTheStore(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.rollBack(false)
+		segments := c.segmentObjects()
+		c.storeDown()
+		c.elect(1)
+		settle(5 * time.Second)
+		c.write(1, 50)
+		c.setFault(nil)
+		settle(time.Hour + time.Minute)
+		c.expectRecords(1, 0, "0-29:e0 30-49:e2")
+		c.expectObjects(segments)
+		c.expectEvent(1, "the previous manifest is saved as")
+		var saved tier.Manifest
+		for _, key := range c.objects(c.bucket.Key(tp0, "")) {
+			if strings.HasSuffix(key, ".replaced") {
+				_, err := c.bucket.Read(t.Context(), key, &saved)
+				c.must(err)
+			}
+		}
+		if saved.End() != 90 {
+			t.Errorf("the saved manifest ends at %d", saved.End())
+		}
+	})
+}
+
+func TestNewManifestDoesNotCollectEarlierObjects(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 50)
+		c.keepLocal(-1)
+		c.write(1, 70)
+		segments := c.segmentObjects()
+		c.elect(-1)
+		c.removeObject("manifest")
+		c.elect(1)
+		c.deleteRecords(1, 50)
+		settle(time.Hour + time.Minute)
+		c.expectRemote(50, 60)
+		c.expectObjects(segments)
+	})
+}
+
+// A wiped replica waits for a repair, and then continues after the uploaded offsets.
+func TestRepairLetsAnEmptyLeaderContinue(t *testing.T) {
+	for name, test := range map[string]struct {
+		damage   func(*tiers)
+		lostFrom int64
+		readFrom int64
+		want     string
+	}{
+		"last object": {func(c *tiers) { c.removeObject(c.manifest().Entries[4].Object) }, 40, 0, "0-39:e0 50-59:e3"},
+		"no manifest": {func(c *tiers) { c.removeObject("manifest") }, 0, 50, "50-59:e3"},
+		"corrupt manifest": {func(c *tiers) {
+			c.must(c.bucket.Store.Put(c.t.Context(), c.bucket.Key(tp0, "manifest"), tier.BodyOf([]byte("x"))))
+		}, 0, 50, "50-59:e3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 1, func(t *testing.T, c *tiers) {
+				c.write(1, 50)
+				c.elect(-1)
+				test.damage(c)
+				segments := c.segmentObjects()
+				c.restart(1, wipe)
+				c.elect(1)
+				settle(time.Minute)
+				c.expectNoLeader()
+				c.expectEvent(1, "stele tier repair t --partition 0")
+				if from, to, err := c.bucket.Repair(t.Context(), tp0, false); from != test.lostFrom || to != 50 {
+					t.Fatalf("the repair gave up [%d, %d): %v", from, to, err)
+				}
+				settle(5 * time.Second)
+				c.write(1, 60)
+				settle(time.Hour + time.Minute)
+				c.expectRecords(1, test.readFrom, test.want)
+				c.expectObjects(segments)
+			})
+		})
+	}
+}
+
+func TestMarkersAreCompletedAfterACrashBetweenThem(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.transaction(1, 7)
+		c.transaction(1, 8)
+		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.SegmentBytes = int32(segmentSize) })
+		c.endTransaction(1, 7, true)
+		c.endTransaction(1, 8, false)
+		settle(5 * time.Second)
+		c.expectRemote(0, 20)
+		c.elect(-1)
+		c.restart(1, wipe)
+		c.elect(1)
+		settle(time.Second)
+		c.expectLog(1, 0, 20, 22)
+		c.elect(-1)
+		c.must(c.broker(1).partition("t").log().TruncateTo(21, "the second marker was not written"))
+		c.storeDown()
+		c.restart(1, nil)
+		c.elect(1)
+		settle(time.Minute)
+		c.setFault(nil)
+		settle(5 * time.Second)
+		if pos := c.positions(1); pos.End != 22 || pos.LastStable != 22 {
+			t.Errorf("the leader has %+v", pos)
+		}
+	})
+}
