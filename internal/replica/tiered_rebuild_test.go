@@ -507,7 +507,7 @@ func TestLostEpochsDoNotHideADivergence(t *testing.T) {
 		c.storeDown()
 		c.restart(2, func(disk *vfs.Mem) { c.must(disk.Remove("/data/t-0/leader-epoch-checkpoint")) })
 		c.elect(2)
-		settle(time.Second)
+		settle(3 * time.Second)
 		query := []EpochQuery{{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 0}}
 		if end := c.broker(2).m.OffsetForLeaderEpoch(query)[0]; !errors.Is(end.Err, core.ErrEpochsLost) {
 			t.Errorf("OffsetForLeaderEpoch(0) = %+v, but epoch 0 ends at 30", end)

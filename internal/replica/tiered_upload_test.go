@@ -65,6 +65,7 @@ func TestR02_unreadable_manifest_changes_nothing(t *testing.T) {
 			c.resetCounts()
 			c.restart(1, nil)
 			c.elect(1)
+			settle(3 * time.Second)
 			end += 20
 			c.write(1, end)
 			settle(2 * time.Hour)
@@ -228,6 +229,7 @@ func TestR16_store_outage(t *testing.T) {
 		c.write(1, 40)
 		c.restart(1, nil)
 		c.elect(1)
+		settle(3 * time.Second)
 		c.write(1, 60)
 		settle(time.Hour)
 		c.expectLog(1, 0, 20, 60)

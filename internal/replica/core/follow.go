@@ -58,7 +58,8 @@ func Follow(requested, now FollowPosition, a FollowResponse) FollowStep {
 		return FollowStop
 	case errors.Is(a.Err, ErrUnknownLeaderEpoch), errors.Is(a.Err, ErrNotLeaderOrFollower),
 		errors.Is(a.Err, ErrUnknownTopicOrPartition), errors.Is(a.Err, ErrUnknownTopicID),
-		errors.Is(a.Err, ErrInconsistentTopicID), errors.Is(a.Err, ErrCorrupt), errors.Is(a.Err, ErrLeaderFailed):
+		errors.Is(a.Err, ErrInconsistentTopicID), errors.Is(a.Err, ErrCorrupt), errors.Is(a.Err, ErrLeaderFailed),
+		errors.Is(a.Err, ErrEpochsLost):
 		return FollowBackoff
 	default:
 		return FollowFail
