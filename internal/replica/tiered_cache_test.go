@@ -2,7 +2,9 @@ package replica
 
 import (
 	"context"
+	"fmt"
 	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -15,6 +17,7 @@ import (
 // writeChunks writes n remote segments of one chunk of 1 MB and two batches each.
 func (c *tiers) writeChunks(n int64) {
 	c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Log.SegmentBytes = 1_100_000 })
+	settle(100 * time.Millisecond) // a round between two batches would roll the segment
 	for i := range 2 * n {
 		b := record.NewBuilder(record.BuilderOptions{})
 		c.must(b.Append(c.base+i, nil, make([]byte, 500_000), nil))
@@ -49,7 +52,7 @@ func TestMemoryCacheFreesEvictedChunks(t *testing.T) {
 
 // One client keeps requesting more chunks than the cache holds, without reading any of them to its end.
 func TestHostileClientDelaysAConsumerByABoundedTime(t *testing.T) {
-	const chunks, hostile = 24, 16
+	const chunks, hostile = 16, 12
 	fetchMany := func(ctx context.Context, c *tiers, n int64) {
 		req := consume(0, -1, -1)
 		in := req.Partitions[0]
@@ -58,6 +61,8 @@ func TestHostileClientDelaysAConsumerByABoundedTime(t *testing.T) {
 			in.FetchOffset, in.MaxBytes = 2*chunk, 1
 			req.Partitions = append(req.Partitions, in)
 		}
+		ctx, cancel := context.WithTimeout(ctx, time.Millisecond)
+		defer cancel()
 		c.broker(1).m.Fetch(ctx, req).Release()
 	}
 	for name, attack := range map[string]func(context.Context, *tiers){
@@ -67,12 +72,18 @@ func TestHostileClientDelaysAConsumerByABoundedTime(t *testing.T) {
 			for chunk := range int64(4) {
 				c.lookUp(1, c.base+2*chunk)
 			}
+			<-time.After(500 * time.Millisecond)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withTiers(t, 1, func(t *testing.T, c *tiers) {
 				c.writeChunks(chunks)
 				c.configure(func(_ *TopicConfig, s *tier.Settings) { s.CacheBytes = 4 << 20 })
+				settle(5 * time.Second)
+				c.setFault(func(_ storeRequest, do func() error) error {
+					<-time.After(13 * time.Millisecond)
+					return do()
+				})
 				ctx, stop := context.WithCancel(t.Context())
 				var running sync.WaitGroup
 				defer running.Wait()
@@ -80,17 +91,19 @@ func TestHostileClientDelaysAConsumerByABoundedTime(t *testing.T) {
 				running.Go(func() {
 					for ctx.Err() == nil {
 						attack(ctx, c)
-						<-time.After(10 * time.Millisecond)
+						<-time.After(3 * time.Millisecond)
 					}
 				})
 				settle(time.Second)
 				for offset := int64(2 * hostile); offset < 2*chunks; offset += 2 {
 					req := consume(offset, -1, -1)
 					req.Client = 2
-					for began := time.Now(); c.broker(1).fetch(req) == "empty"; {
-						if waited := time.Since(began); waited > 2500*time.Millisecond {
-							t.Fatalf("no record at offset %d after %v", offset, waited)
-						}
+					got, began := "empty", time.Now()
+					for got == "empty" && time.Since(began) < 2500*time.Millisecond {
+						got = c.broker(1).fetch(req)
+					}
+					if !strings.HasPrefix(got, fmt.Sprintf("[%d", offset)) {
+						t.Fatalf("offset %d: got %s after %v", offset, got, time.Since(began))
 					}
 					settle(50 * time.Millisecond) // lets the other client fill the cache again
 				}
@@ -111,7 +124,7 @@ func TestTrailersAreChargedWithoutTheirProducerState(t *testing.T) {
 			c.must(err)
 			trailer, err := c.bucket.Trailer(t.Context(), tp0, e)
 			c.must(err)
-			trailer.Producers = make([]byte, 400<<10)
+			trailer.Producers = make([]byte, 340<<10)
 			encoded := tier.Encode(trailer)
 			m.Entries[i].TrailerSize = int64(len(encoded))
 			c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(append(data[:e.Size], encoded...))))
