@@ -277,8 +277,9 @@ func (r *Restore) endOffsets(ctx context.Context) map[kafka.TopicPartition]int64
 		topic := kmsg.ListOffsetsRequestTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
 			if t.awaited(p) {
-				topic.Partitions = append(topic.Partitions,
-					kmsg.ListOffsetsRequestTopicPartition{Partition: p.Partition, CurrentLeaderEpoch: -1, Timestamp: -1})
+				topic.Partitions = append(topic.Partitions, kmsg.ListOffsetsRequestTopicPartition{
+					Partition: p.Partition, CurrentLeaderEpoch: -1, Timestamp: -1,
+				})
 			}
 		}
 		if len(topic.Partitions) > 0 {

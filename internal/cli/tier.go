@@ -27,7 +27,7 @@ import (
 func newTier(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "tier",
-		Short: "Show the state of tiered storage, verify the store, restore from it",
+		Short: "Show the state of tiered storage, verify or repair the store, restore from it",
 		Example: `  stele tier status
   stele tier verify orders
   stele tier restore --all --dry-run`,

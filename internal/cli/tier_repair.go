@@ -45,7 +45,8 @@ object is deleted.
 				}
 			}
 			if partition < 0 || partition >= topic.Partitions {
-				return fmt.Errorf("the store has no partition %s-%d; `stele tier verify` lists them", args[0], partition)
+				return fmt.Errorf("the store has no partition %s-%d; `stele tier verify` lists them", args[0],
+					partition)
 			}
 			id := kafka.TopicIDPartition{TopicID: topic.ID, Partition: partition}
 			from, to, err := bucket.Repair(cmd.Context(), id, dryRun)

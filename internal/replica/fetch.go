@@ -287,7 +287,9 @@ func (p *Partition) read(
 	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
 	offset := in.FetchOffset
 	if d.Remote {
-		remote := tier.Query{Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client}
+		remote := tier.Query{
+			Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
+		}
 		if offset, err = p.readRemote(v, remote, out); err != nil {
 			return err
 		}
