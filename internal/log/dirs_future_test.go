@@ -70,7 +70,8 @@ func TestProducersBelowTheLogStartSurviveAMoveAndATruncation(t *testing.T) {
 			t.Fatal(err)
 		}
 		l = change(b, l)
-		if info, err := l.AppendAsLeader(idempotent(7, 0, 0, 2, false), 0, AppendOptions{}); err != nil || !info.Duplicate {
+		info, err := l.AppendAsLeader(idempotent(7, 0, 0, 2, false), 0, AppendOptions{})
+		if err != nil || !info.Duplicate {
 			t.Errorf("%s: a retry: %+v, %v", name, info, err)
 		}
 		if _, err := l.AppendAsLeader(idempotent(8, 0, 1, 1, true), 0, AppendOptions{TxnVerified: true}); err != nil {

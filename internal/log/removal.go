@@ -59,7 +59,8 @@ func (l *Log) saveRemoval(r Removal) error {
 	if l.removalSaved && r == l.removal {
 		return nil
 	}
-	if err := vfs.WriteFileAtomic(l.o.FS, l.path(removalName), fmt.Appendf(nil, removalFormat, r.End, r.ID)); err != nil {
+	data := fmt.Appendf(nil, removalFormat, r.End, r.ID)
+	if err := vfs.WriteFileAtomic(l.o.FS, l.path(removalName), data); err != nil {
 		l.removalSaved = false // the file may hold either value
 		return l.diskError("write "+removalName, err)
 	}
@@ -115,8 +116,8 @@ func (l *Log) ContinueCopy(source Removal) error {
 }
 
 // SetSlowestFollower sets a function that returns the lowest log end offset of the replicas that are fetching from this
-// log. Compaction keeps the tombstones and markers that they still need, so that they are not restarted. The function is
-// called with none of this package's locks held.
+// log. Compaction keeps the tombstones and markers that they still need, so that they are not restarted. The function
+// is called with none of this package's locks held.
 func (l *Log) SetSlowestFollower(end func() int64) { l.slowestFollower.Store(&end) }
 
 // removableBelow returns the offset below which compaction may remove expired tombstones and markers. It is 0 while

@@ -24,8 +24,8 @@ func (l *Log) restoreProducers(upTo int64) error {
 	return nil
 }
 
-// recoverDeletedProducers adds the producers whose batches are below the log start offset, if recovery scanned from there
-// and so could not begin with a snapshot.
+// recoverDeletedProducers adds the producers whose batches are below the log start offset, if recovery scanned from
+// there and so could not begin with a snapshot.
 func (d *loader) recoverDeletedProducers() error {
 	l := d.l
 	if l.loadStart == 0 || d.recoverFrom >= len(d.segs) || d.segs[d.recoverFrom].base > l.loadStart {

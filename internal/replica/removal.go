@@ -10,7 +10,7 @@ import (
 
 // errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
 // cannot be elected.
-var errRebuildInSync = errors.New("replica missed compacted tombstones or markers; it is rebuilt when it has left the ISR")
+var errRebuildInSync = errors.New("replica missed compacted tombstones or markers, and must first leave the ISR")
 
 // prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
 // missed tombstones or transaction markers that the source has removed, it is emptied. ok is false if the records no
@@ -43,8 +43,8 @@ func (p *Partition) electable(l *log.Log) bool {
 }
 
 // truncateDiverged truncates l, which is p's log or its future replica, to offset to. An unclean election can put that
-// offset in the compacted section, where records were removed in favour of records that are now lost. l is then emptied,
-// so that it fetches them again.
+// offset in the compacted section, where records were removed in favour of records that are now lost. l is then
+// emptied, so that it fetches them again.
 func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error {
 	v := l.View()
 	start, end := v.LogStartOffset, v.EndOffset

@@ -280,7 +280,8 @@ func TestACopyOfACompactedLogSurvivesCleanerPassesAndRestarts(t *testing.T) {
 		l := c.leaders[0]
 		want := c.withOldTransaction()
 		want["k"] = "new"
-		for range 2 { // the first pass removes the transaction's record, and the second sets its marker's delete horizon
+		// The first pass removes the transaction's record, and the second sets its marker's delete horizon.
+		for range 2 {
 			c.put(0, "k", "new")
 			c.put(0, "filler", "x")
 			l.clean()

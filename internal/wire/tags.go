@@ -44,7 +44,8 @@ const tagRemoval = 32002
 
 // SetRemoval adds the end offset and id of a log's compaction removal to p.
 func SetRemoval(p *kmsg.FetchResponseTopicPartition, end, id int64) {
-	p.UnknownTags.Set(tagRemoval, binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(end)), uint64(id)))
+	field := binary.BigEndian.AppendUint64(nil, uint64(end))
+	p.UnknownTags.Set(tagRemoval, binary.BigEndian.AppendUint64(field, uint64(id)))
 }
 
 // Removal returns the values that SetRemoval added, or zeros.
