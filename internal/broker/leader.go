@@ -36,6 +36,11 @@ func (b *Broker) Leader(id int32, o FollowOptions) replica.Leader {
 	return &leaderEndpoint{broker: b, id: id, o: o}
 }
 
+// Peer returns an endpoint for reading the replicas of broker id, for use in replica.Options.Peer.
+func (b *Broker) Peer(id int32, o FollowOptions) replica.Peer {
+	return &leaderEndpoint{broker: b, id: id, o: o}
+}
+
 // leaderEndpoint fetches from a remote leader over one connection, using an incremental fetch session (KIP-227).
 type leaderEndpoint struct {
 	broker *Broker
@@ -132,6 +137,28 @@ func (l *leaderEndpoint) Fetch(ctx context.Context, requested []replica.FollowQu
 		l.buf = nil // release the large catch-up buffer while idle
 	}
 	return l.handleResponse(response)
+}
+
+// Read implements replica.Peer. It fetches as the debugging consumer, which followers serve too, and which has no
+// effect on the ISR.
+func (l *leaderEndpoint) Read(ctx context.Context, q replica.FollowQuery) (replica.Followed, error) {
+	req := kmsg.NewPtrFetchRequest()
+	req.ReplicaID, req.ReplicaState.ID = core.DebugConsumerID, core.DebugConsumerID
+	req.MinBytes, req.MaxBytes, req.SessionEpoch = 1, l.o.ResponseMaxBytes, -1
+	p := kmsg.NewFetchRequestTopicPartition()
+	p.Partition, p.FetchOffset, p.PartitionMaxBytes = q.Partition, q.FetchOffset, l.o.MaxBytes
+	t := kmsg.NewFetchRequestTopic()
+	t.Topic, t.TopicID, t.Partitions = q.Topic, q.TopicID, append(t.Partitions, p)
+	req.Topics = append(req.Topics, t)
+	resp, err := l.request(ctx, req, 0, nil)
+	if err != nil {
+		return replica.Followed{}, err
+	}
+	all, err := l.handleResponse(resp.(*kmsg.FetchResponse))
+	if len(all) != 1 {
+		return replica.Followed{}, cmp.Or(err, errors.New("the Fetch response does not have exactly one partition"))
+	}
+	return all[0], nil
 }
 
 // handleResponse updates the session state and converts the partition results.

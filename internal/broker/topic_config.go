@@ -104,6 +104,14 @@ func CleanerConfig(image *metadata.Image, static *config.Broker, nodeID int32) l
 	return o
 }
 
+// ScrubConfig returns this broker's options for the background scrub.
+func ScrubConfig(image *metadata.Image, static *config.Broker, nodeID int32) replica.ScrubOptions {
+	own := Settings(image, static, nodeID)
+	return replica.ScrubOptions{
+		BytesPerSecond: own.Long("log.scrub.bytes.per.second"), Interval: own.Duration("log.scrub.interval.ms"),
+	}
+}
+
 func cleanup(policies []string) log.Cleanup {
 	deletes, compacts := false, false
 	for _, policy := range policies {

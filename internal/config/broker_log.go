@@ -45,6 +45,8 @@ var logDefs = []Def{
 	{Name: "log.roll.jitter.hours", Type: Int, Default: new("0"), Check: atLeast(0), Doc: "Default of the topic setting segment.jitter.ms, in hours."},
 	{Name: "log.roll.jitter.ms", Type: Long, Scope: ClusterWide, Alternates: []Alternate{{"log.roll.jitter.hours", 3600000}}, Check: atLeast(0), Doc: "Default of the topic setting segment.jitter.ms."},
 	{Name: "log.roll.ms", Type: Long, Scope: ClusterWide, Alternates: []Alternate{{"log.roll.hours", 3600000}}, Check: atLeast(1), Doc: "Default of the topic setting segment.ms."},
+	{Name: "log.scrub.bytes.per.second", Type: Long, Default: new("4194304"), Check: atLeast(0), Scope: ClusterWide, Doc: "Stele only: read rate of the background scrub, which finds damaged segments so that they are repaired from another replica. 0: disabled; damage that a reader finds is still repaired."},
+	{Name: "log.scrub.interval.ms", Type: Long, Default: new("86400000"), Check: atLeast(0), Scope: ClusterWide, Doc: "Stele only: minimum time between the starts of two passes of the background scrub."},
 	{Name: "log.segment.bytes", Type: Int, Default: new("1073741824"), Check: atLeast(1048576), Scope: ClusterWide, Doc: "Default of the topic setting segment.bytes."},
 	{Name: "log.segment.delete.delay.ms", Type: Long, Default: new("60000"), Check: atLeast(0), Scope: ClusterWide, Doc: "Default of the topic setting file.delete.delay.ms."},
 	{Name: "num.recovery.threads.per.data.dir", Type: Int, Default: new("2"), Check: between(1, maxThreads), Doc: "Number of logs recovered concurrently per directory."},

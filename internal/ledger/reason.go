@@ -97,6 +97,10 @@ const (
 	AppendRolledBack Reason = "append-rolled-back"
 	LogLost          Reason = "log-lost"
 	LogUncleanable   Reason = "log-uncleanable"
+
+	SegmentDamaged    Reason = "segment-damaged"
+	SegmentRepaired   Reason = "segment-repaired"
+	SegmentUnrepaired Reason = "segment-unrepaired"
 )
 
 // Reasons of Access and Token.
@@ -217,6 +221,10 @@ var descriptions = map[Reason]string{
 	LogLost:          "log lost",
 	LogUncleanable:   "log not cleanable",
 
+	SegmentDamaged:    "segment is damaged; repairing it from another replica",
+	SegmentRepaired:   "damaged segment repaired",
+	SegmentUnrepaired: "damaged segment cannot be repaired; keeping it, serving its intact records and retrying",
+
 	RemoteStoreFailed:    "tiered storage failed; retrying, and keeping local segments until they are uploaded",
 	RemoteStoreRecovered: "tiered storage has recovered",
 	TopicRestored:        "topic restored from the remote tier",
@@ -237,6 +245,7 @@ var levels = map[Reason]slog.Level{
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
+	SegmentDamaged: slog.LevelWarn, SegmentUnrepaired: slog.LevelError,
 
 	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
 	RemoteObjectDamaged: slog.LevelError,

@@ -63,6 +63,13 @@ type cleaning struct {
 // clean removes superseded records below d.Uncleanable, concurrently with reads and appends. It returns
 // errCleanAborted, *uncleanableError or *StorageError.
 func (l *Log) clean(d Dirtiness, o cleanOptions) (CleanResult, error) {
+	if !l.rewriting.TryLock() {
+		return CleanResult{}, errCleanAborted
+	}
+	defer l.rewriting.Unlock()
+	if l.repaired.Load() {
+		return CleanResult{}, errCleanAborted // d is out of date
+	}
 	l.mu.Lock()
 	truncations, dir := l.truncations, l.o.Dir
 	l.mu.Unlock()
@@ -192,6 +199,9 @@ var errMapFull = errors.New("offset map is full")
 // scan calls fn for each batch of segment i from byte position pos, stopping at the first error.
 func (c *cleaning) scan(i int, pos int64, fn func(record.Batch) error) error {
 	seg := c.view.list.segs[i]
+	if _, damaged := seg.unreadableAround(seg.base); damaged != nil {
+		return &uncleanableError{damaged.from, errDamaged}
+	}
 	s := &batchScanner{file: seg.file, end: c.view.state(i).size, pos: pos}
 	at := seg.base
 	for {
@@ -482,8 +492,7 @@ func cleanedFiles(base int64) []string {
 	return []string{indexName(base), timeName(base), txnName(base), logName(base)}
 }
 
-// swap replaces old with the segments of w in three crash-safe steps: rename .cleaned to .swap, retire the old files,
-// drop the .swap suffix. The end of the first step is the commit point: after it, startup completes the swap.
+// swap replaces old with the segments of w.
 func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	l := c.l
 	l.mu.Lock()
@@ -491,8 +500,8 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	if err := c.unchanged(); err != nil {
 		return err
 	}
-	at := slices.Index(l.list.segs, old[0])
-	if at < 0 || at+len(old) >= len(l.list.segs) || !slices.Equal(l.list.segs[at:at+len(old)], old) {
+	at := l.indexOfSealed(old)
+	if at < 0 {
 		return errCleanAborted // retention deleted a segment concurrently
 	}
 	removal := l.removal // saved even if unchanged: a compacted log without the file counts as Kafka's
@@ -502,23 +511,39 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	if err := l.saveRemoval(removal); err != nil {
 		return err
 	}
+	return l.replaceSegments(at, old, w.done)
+}
+
+// indexOfSealed returns the index of a run of sealed segments, or -1 if the log no longer has it. The caller holds mu.
+func (l *Log) indexOfSealed(run []*segment) int {
+	at := slices.Index(l.list.segs, run[0])
+	if at < 0 || at+len(run) >= len(l.list.segs) || !slices.Equal(l.list.segs[at:at+len(run)], run) {
+		return -1
+	}
+	return at
+}
+
+// replaceSegments replaces old, at index at, in three crash-safe steps: rename .cleaned to .swap, retire the old files,
+// drop the .swap suffix. The end of the first step is the commit point: after it, startup completes the swap. The caller
+// holds mu.
+func (l *Log) replaceSegments(at int, old, cleaned []*segment) error {
 	vfs.Failpoint("cleaned-written")
-	if err := l.renameCleaned(w.done, cleanedSuffix, swapSuffix); err != nil {
+	if err := l.renameCleaned(cleaned, cleanedSuffix, swapSuffix); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-decided")
-	segs := slices.Concat(l.list.segs[:at], w.done, l.list.segs[at+len(old):])
+	segs := slices.Concat(l.list.segs[:at], cleaned, l.list.segs[at+len(old):])
 	l.setSegments(segs)
 	l.publish()
 	if err := l.retireReplaced(old); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-retired")
-	if err := l.renameCleaned(w.done, swapSuffix, ""); err != nil {
+	if err := l.renameCleaned(cleaned, swapSuffix, ""); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-done")
-	for _, s := range w.done {
+	for _, s := range cleaned {
 		unpinFile(s.file)
 		unpinFile(s.sealed.offsets.File)
 		unpinFile(s.sealed.times.File)

@@ -475,7 +475,7 @@ func (x *tester) table() map[string]string {
 	return out
 }
 
-// A corrupt batch marks its partition uncleanable until restart and reports the offset. Appends, other reads and other
+// A corrupt batch marks its partition uncleanable until it is repaired and reports the offset. Appends, other reads and other
 // partitions are unaffected.
 func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 	t.Parallel()

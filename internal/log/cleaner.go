@@ -36,7 +36,7 @@ type CleanerStats struct {
 	LastTime                time.Time // end of the last pass; zero if none
 }
 
-// Uncleanable describes why compaction of a log has stopped. It is retried after a restart.
+// Uncleanable describes why compaction of a log has stopped. It is retried after a repair or a restart.
 type Uncleanable struct {
 	Dir    string
 	Offset int64
@@ -198,6 +198,9 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 	c.forget(logs)
 	c.stats.MaxDirtyRatio = 0
 	for _, l := range logs {
+		if !c.busy[l] && l.repaired.Swap(false) {
+			delete(c.uncleanable, l)
+		}
 		conf := l.config.Load()
 		if _, given := c.uncleanable[l]; given || c.busy[l] || !conf.Cleanup.Compacts() || l.broken.Load() != nil {
 			continue
@@ -239,6 +242,7 @@ func (c *Cleaner) markUncleanable(l *Log, why *uncleanableError) {
 	c.mu.Lock()
 	c.uncleanable[l] = Uncleanable{Dir: l.logDir, Offset: why.Offset, Cause: why.Err.Error()}
 	c.mu.Unlock()
+	l.Suspect(why.Offset)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.event(Event{Kind: EventUncleanable, From: why.Offset, To: l.leo, Cause: why.Err.Error()})

@@ -191,3 +191,23 @@ func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 	}
 	return nil
 }
+
+// ScrubCheckpoint names the file, in the first online log directory, that holds the progress of the broker's scrub.
+const ScrubCheckpoint = "scrub-checkpoint"
+
+// ReadScrubCheckpoint returns the content of ScrubCheckpoint, or nil if it cannot be read.
+func (d *Dirs) ReadScrubCheckpoint() (data []byte) {
+	if online := d.Online(); len(online) > 0 {
+		data, _ = vfs.ReadFile(d.o.FS, filepath.Join(online[0], ScrubCheckpoint))
+	}
+	return data
+}
+
+// WriteScrubCheckpoint replaces ScrubCheckpoint. It does not sync, since losing the file only repeats work.
+func (d *Dirs) WriteScrubCheckpoint(data []byte) error {
+	online := d.Online()
+	if len(online) == 0 {
+		return nil
+	}
+	return vfs.ReplaceFile(d.o.FS, filepath.Join(online[0], ScrubCheckpoint), data)
+}

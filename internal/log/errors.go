@@ -36,7 +36,8 @@ func (e *StorageError) Error() string {
 
 func (e *StorageError) Unwrap() error { return e.Err }
 
-// CorruptError reports that a single log is unusable: an invariant is violated or flushed data is corrupt.
+// CorruptError reports a violated invariant or corrupt flushed data in a single log. After a read the log stays usable;
+// otherwise Log.Err returns the error.
 type CorruptError struct {
 	Dir, Segment string
 	Offset       int64

@@ -26,13 +26,17 @@ const (
 	EventCleaned                           // offsets [From, To) were compacted, saving Bytes
 	EventLost                              // the log, ending at To, is corrupt; see Cause
 	EventUncleanable                       // compaction stopped at corrupt data at From
+	EventDamaged                           // a segment has damaged batches within [From, To)
+	EventRepaired                          // the damaged batches within [From, To) were replaced
+	EventUnrepaired                        // no replica could supply the damaged batches within [From, To)
 )
 
 // eventNames are also the label values of stele_log_events_total, with underscores for spaces.
 var eventNames = [...]string{"log truncated", "log fully truncated", "log start moved", "log recovered",
 	"log file rebuilt",
 	"segment rolled", "segments deleted", "append rolled back", "log directory failed",
-	"segment held by a future timestamp", "log cleaned", "log lost", "log not cleanable"}
+	"segment held by a future timestamp", "log cleaned", "log lost", "log not cleanable", "segment damaged",
+	"segment repaired", "segment not repaired"}
 
 func (k EventKind) String() string { return eventNames[k] }
 
@@ -78,6 +82,12 @@ func (l *Log) report(e Event) {
 		record(ledger.LogLost, ledger.DiskInfo{Log: &change})
 	case EventUncleanable:
 		record(ledger.LogUncleanable, ledger.DiskInfo{Log: &change})
+	case EventDamaged:
+		record(ledger.SegmentDamaged, ledger.DiskInfo{Log: &change})
+	case EventRepaired:
+		record(ledger.SegmentRepaired, ledger.DiskInfo{Log: &change})
+	case EventUnrepaired:
+		record(ledger.SegmentUnrepaired, ledger.DiskInfo{Log: &change})
 	case EventAppendRolledBack: // producers retry on a full disk
 		if ok, suppressed := l.rollbackLines.Allow(l.now(), 1); ok {
 			record(ledger.AppendRolledBack, ledger.DiskInfo{Log: &change, Suppressed: suppressed})

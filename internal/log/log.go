@@ -11,6 +11,7 @@
 //   - A leader epoch is checkpointed before its first batch is written.
 //   - Checkpoints lowered by a truncation are durable before the next append.
 //   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
+//   - A damaged segment is replaced only by a complete, verified and durable one; see [Log.Repair].
 //   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
 //
 // # Lock order
@@ -18,7 +19,7 @@
 // Locks are acquired from left to right, and never two Log.mu at once:
 //
 //	Cleaner.mu -> Log.mu -> logDir.writeMu -> Dirs.mu or logDir.mu
-//	Log.mu -> Handles.mu
+//	Log.rewriting -> Log.mu -> Handles.mu
 //	Dirs.growth -> Dirs.mu
 //	Dirs.choosing -> logDir.mu
 //
@@ -113,6 +114,11 @@ type Log struct {
 	retiring        atomic.Bool                  // segment deletion is not yet durable; keep checkpointing logStart
 
 	broken atomic.Pointer[error] // copy of failed for lock-free readers
+
+	suspected   atomic.Bool // a segment may be suspected
+	everDamaged atomic.Bool // a segment may be damaged
+	repaired    atomic.Bool // a segment was repaired since the cleaner last examined the log
+	rewriting   sync.Mutex  // held by compaction and Repair, which both write .cleaned files
 
 	mu     sync.Mutex
 	failed error // set once, by fail; no more writes
@@ -363,15 +369,7 @@ func (l *Log) corrupt(offset int64, err error) error {
 	return ce
 }
 
-// MarkLost fails this log because a reader found corruption. Flushed data is never silently truncated or skipped. Only
-// the first call emits an event.
-func (l *Log) MarkLost(damage *CorruptError) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.lose(damage)
-}
-
-// lose is like MarkLost, but the caller holds mu.
+// lose fails this log because a write cannot proceed. Only the first call emits an event. The caller holds mu.
 func (l *Log) lose(damage *CorruptError) {
 	if l.failed == nil && !l.closed {
 		l.fail(damage)

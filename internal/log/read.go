@@ -67,19 +67,23 @@ func (v *View) usable() error {
 }
 
 // locate finds the first batch of segment i whose last offset is >= offset. If the index entry looks corrupt, it scans
-// from the start of the segment.
+// from the start of the segment, or from the end of the preceding damage.
 func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
 	seg, st := v.list.segs[i], v.state(i)
 	if offset >= st.end {
 		return located{}, false, nil
 	}
+	floor, damaged := seg.unreadableAround(offset)
+	if damaged != nil && damaged.from <= max(offset, seg.base) {
+		return located{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: errDamaged}
+	}
 	pos, err := st.offsets.Lookup(offset - seg.base)
-	if err != nil {
-		pos = 0
+	if err != nil || pos < floor {
+		pos = floor
 	}
 	b, ok, err = v.scan(i, pos, offset)
-	if pos > 0 && (errors.Is(err, errTorn) || !ok && err == nil || b.base > offset && pos == b.pos) {
-		b, ok, err = v.scan(i, 0, offset)
+	if pos > floor && (errors.Is(err, errTorn) || !ok && err == nil || b.base > offset && pos == b.pos) {
+		b, ok, err = v.scan(i, floor, offset)
 	}
 	switch {
 	case err == nil:
@@ -115,7 +119,7 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 // Read returns up to maxBytes, starting at the batch that contains offset and ending below bound (the log end offset,
 // high watermark or last stable offset). The last batch may be partial, but never the first: a first batch larger than
 // maxBytes is returned whole if minOneBatch is set (KIP-74), and otherwise the result is empty. A read never spans
-// segments, so a short result does not imply the end of the log.
+// segments or known damage, so a short result does not imply the end of the log.
 //
 // It returns *OffsetOutOfRangeError, *CorruptError, or *StorageError, which takes the directory offline.
 func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, error) {
@@ -141,6 +145,9 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 		}
 		if !ok {
 			continue
+		}
+		if _, damaged := v.list.segs[i].unreadableAround(offset); damaged != nil && damaged.from <= bound {
+			return v.list.segs[i].data(i, first, damaged.pos, maxBytes, minOneBatch), nil
 		}
 		end, err := v.endPosition(i, bound)
 		if err != nil {

@@ -60,6 +60,9 @@ func (l *Log) offlineUnlessTyped(op string, err error) error {
 func (l *Log) truncateAt(offset int64) error {
 	i := l.list.find(offset)
 	seg := l.list.segs[i]
+	if seg.damage.Swap(nil) != nil {
+		defer l.Suspect(seg.base) // the damaged positions may be reused
+	}
 	st := l.active
 	if i < len(l.list.segs)-1 {
 		var err error

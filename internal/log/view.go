@@ -166,6 +166,9 @@ type segment struct {
 	refs atomic.Int64
 	// sealed is the final state of a rolled segment. It is set before the roll is published.
 	sealed segmentState
+	// damage is the result of the last Scrub, or nil if it found none. suspected is set if one is requested.
+	damage    atomic.Pointer[[]damagedRange]
+	suspected atomic.Bool
 }
 
 // lentFile wraps a segment file used by the network layer, so that read errors take the directory offline.

@@ -96,6 +96,9 @@ func (n *Node) startBroker() error {
 		Cleaner: func(image *metadata.Image) log.CleanerOptions {
 			return broker.CleanerConfig(image, n.config, n.id)
 		},
+		Scrub: func(image *metadata.Image) replica.ScrubOptions { return broker.ScrubConfig(image, n.config, n.id) },
+		Peer:  func(id int32) replica.Peer { return n.broker.Peer(id, n.followOptions()) },
+
 		ReplicaLagMax: n.config.Duration("replica.lag.time.max.ms"), FetchMaxBytes: n.config.Int("fetch.max.bytes"),
 		HighWatermarkCheckpointInterval: n.config.Duration("replica.high.watermark.checkpoint.interval.ms"),
 		CheckpointInterval:              n.config.Duration("log.flush.offset.checkpoint.interval.ms"),

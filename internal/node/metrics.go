@@ -260,10 +260,15 @@ var (
 		"Highest dirty ratio of any compacted log at the cleaner's last check.",
 		"kafka.log:type=LogCleanerManager,name=max-dirty-percent")
 	metricUncleanable = nodeMetrics.Gauge("stele_log_uncleanable",
-		"1 for a partition whose compaction stopped at an unreadable offset; it is retried after a restart.",
+		"1 for a partition whose compaction stopped at an unreadable offset; it is retried after a repair or restart.",
 		"kafka.log:type=LogCleanerManager,name=uncleanable-partitions-count")
 	metricUncleanBytes = nodeMetrics.Gauge("stele_log_uncleanable_bytes",
 		"Bytes of partitions whose compaction has stopped.", "kafka.log:type=LogCleanerManager,name=uncleanable-bytes")
+	metricScrubBytes = nodeMetrics.Counter("stele_scrub_bytes_total", "Segment bytes read to check for damage.", "")
+	metricScrubPass  = nodeMetrics.Gauge("stele_scrub_last_pass_timestamp_seconds",
+		"Unix time at which the scrub last completed a pass over all replicas; 0 if it never has.", "")
+	metricDamaged     = nodeMetrics.Gauge("stele_log_damaged_segments", "Damaged segments that await repair.", "")
+	metricRepaired    = nodeMetrics.Counter("stele_log_repaired_segments_total", "Damaged segments repaired.", "")
 	metricTopicsShown = nodeMetrics.Gauge("stele_topics_shown",
 		"Topics with per-topic series, at most metrics.max.topics.", "")
 
@@ -355,6 +360,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		collectReplicas(s, n.replicas.Stats())
 		n.collectTraffic(s)
 		n.collectCleaner(s)
+		collectScrub(s, n.replicas.ScrubStats())
 		n.collectTier(s)
 		n.collectGroups(s)
 		n.collectTransactions(s)
@@ -424,6 +430,13 @@ func (n *Node) collectTraffic(s telemetry.Sink) {
 		s.Value(metricTopicProducesFailed, float64(t.ProducesFailed), "topic", t.Topic)
 		s.Value(metricTopicFetchesFailed, float64(t.FetchesFailed), "topic", t.Topic)
 	}
+}
+
+func collectScrub(s telemetry.Sink, st replica.ScrubStats) {
+	s.Value(metricScrubBytes, float64(st.Bytes))
+	s.Value(metricScrubPass, float64(max(st.LastPass.Unix(), 0)))
+	s.Value(metricDamaged, float64(st.Damaged))
+	s.Value(metricRepaired, float64(st.Repaired))
 }
 
 // maxUncleanableShown bounds the series of partitions that cannot be compacted.

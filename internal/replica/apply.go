@@ -38,6 +38,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	}
 	if err == nil {
 		m.startCleaner(img)
+		m.startScrubber(img)
 	}
 	return err
 }
@@ -451,6 +452,9 @@ func reconfigured(delta *metadata.Delta) (topics map[string]bool, any bool) {
 func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 	if topics == nil && m.o.Rates != nil {
 		m.setRates(m.o.Rates(img))
+	}
+	if topics == nil {
+		m.scrubber.configure(img)
 	}
 	if topics == nil && m.cleaner != nil {
 		m.cleaner.SetOptions(m.o.Cleaner(img))

@@ -482,8 +482,8 @@ func TestClosedManager(t *testing.T) {
 	}
 }
 
-// TestCorruptLogGoesOffline: corruption found on read stops only that partition, and the replica is reported lost once.
-func TestCorruptLogGoesOffline(t *testing.T) {
+// Corruption found on read fails only that read. The replica stays online, since it may be the last copy.
+func TestACorruptBatchFailsOnlyItsReads(t *testing.T) {
 	t.Parallel()
 	lost := make(chan int32, 10)
 	n := newNode(t, func(o *Options) {
@@ -515,20 +515,10 @@ func TestCorruptLogGoesOffline(t *testing.T) {
 		}
 		res.Release()
 	}
-	if r := n.produce("t", stamped(1, 0)); r.Err == nil {
-		t.Error("a corrupt log takes records")
-	}
-	if len(lost) != 1 {
-		t.Errorf("the controller was told %d times", len(lost))
-	}
-	if logged := n.logs.String(); strings.Count(logged, "log lost") != 1 {
-		t.Errorf("the log says it %d times:\n%s", strings.Count(logged, "log lost"), logged)
-	}
+	n.mustProduce("t", 1)
 	n.mustProduce("u", 1)
-	n.losesLog = true
-	var corrupt *log.CorruptError
-	if err := n.m.Close(context.Background(), -1); !errors.As(err, &corrupt) {
-		t.Errorf("a clean stop over a lost log: %v", err)
+	if len(lost) != 0 {
+		t.Error("the replica was reported lost")
 	}
 }
 

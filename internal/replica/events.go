@@ -24,6 +24,7 @@ type Events struct {
 	unknown   atomic.Int64
 	unclean   atomic.Int64
 	rebuilds  atomic.Int64
+	repaired  atomic.Int64
 	truncated [2]atomic.Int64 // offsets truncated above and below the high watermark
 	logs      [log.EventHeldByFuture + 1]atomic.Int64
 }
@@ -68,6 +69,9 @@ func (e *Events) Counts() Counts {
 
 // LogEvent counts a log event. Use it as the OnEvent callback of log.Dirs.
 func (e *Events) LogEvent(ev log.Event) {
+	if ev.Kind == log.EventRepaired {
+		e.repaired.Add(1)
+	}
 	if k := int(ev.Kind); k >= 0 && k < len(e.logs) {
 		e.logs[k].Add(1)
 	}

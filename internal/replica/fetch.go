@@ -314,10 +314,16 @@ func (p *Partition) read(
 				return err
 			}
 		}
-		if q.IsReplica() && offset < v.Removal.End {
+		if (q.IsReplica() || req.ReplicaID == core.DebugConsumerID) && offset < v.Removal.End {
 			out.Removal = v.Removal
 		}
 		if q.FromFollower() {
+			if out.Removal.End > 0 && p.log().Unreadable() {
+				return errSourceDamaged
+			}
+			if out.Records.Length > 0 && offset < pos.HighWatermark {
+				p.checkRefetch(req.ReplicaID, offset, out.Records)
+			}
 			f := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch,
 				FetchOffset: in.FetchOffset,
 				LogStart:    in.LogStartOffset, LeaderEnd: pos.End, At: now}

@@ -19,7 +19,7 @@ var errOffline = errors.New("the directory is offline")
 type (
 	// StorageError is a failed disk operation. If Offline is set, the whole log directory has failed.
 	StorageError = log.StorageError
-	// CorruptLogError means that a single log is unusable.
+	// CorruptLogError means that a single log is unusable or has a damaged batch.
 	CorruptLogError = log.CorruptError
 	// UnexpectedOffsetError: the log does not end where AppendCoordinator's caller expected.
 	UnexpectedOffsetError = log.UnexpectedOffsetError

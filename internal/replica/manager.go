@@ -38,6 +38,10 @@ type Options struct {
 	Tier *tier.Manager
 	// Cleaner returns the log cleaner's options for an image. If nil, compaction is disabled.
 	Cleaner func(img *metadata.Image) log.CleanerOptions
+	// Scrub returns the background scrub's options for an image. If nil, it is disabled.
+	Scrub func(img *metadata.Image) ScrubOptions
+	// Peer returns an endpoint for reading a broker's replicas. If nil, damaged segments are not repaired.
+	Peer func(id int32) Peer
 	// Directories maps directory IDs to the paths in Dirs. A new replica without a known assignment gets a locally
 	// chosen directory.
 	Directories map[kafka.UUID]string
@@ -106,6 +110,7 @@ type Manager struct {
 	purgatory purgatory
 	fetchers  *fetchers
 	moves     *moves
+	scrubber  scrubber
 	traffic   trafficTable
 	// Replication quotas.
 	leaderRate, followerRate, moveRate byteRate
@@ -183,7 +188,7 @@ func New(o Options) *Manager {
 		unopened:   map[kafka.TopicPartition]error{},
 		failedDirs: map[string]bool{}, stopCleaner: func() {},
 	}
-	m.fetchers = newFetchers(m)
+	m.fetchers, m.scrubber.m = newFetchers(m), m
 	m.moves = newMoves(m.o.MoveThreads)
 	m.events = m.o.Events
 	m.purgatory.limit = int64(m.o.MaxWaiting)

@@ -34,6 +34,8 @@ type Partition struct {
 	// mu guards state, and orders high watermark updates.
 	mu    sync.Mutex
 	state *core.State
+	// laggingAt holds the last fetch offset below the high watermark of each follower; see checkRefetch.
+	laggingAt map[int32]int64
 
 	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
 	gone atomic.Pointer[error]     // see Err
@@ -299,8 +301,9 @@ func (p *Partition) failedIO(err error) error {
 	case errors.As(err, &storage) && storage.Offline:
 		p.m.DirectoryOffline(storage.Dir, storage)
 	case errors.As(err, &corrupt):
-		if p.Err() == nil {
-			p.log().MarkLost(corrupt)
+		if l := p.log(); l.Err() == nil {
+			l.SuspectSegment(corrupt) // only a read failed
+		} else if p.Err() == nil {
 			p.stop(err)
 			p.m.reportLost(p.topicID, p.id)
 		}
@@ -467,6 +470,7 @@ func (p *Partition) ReadLog(offset int64, buf []byte) ([]byte, error) {
 	if err != nil {
 		return nil, p.failedIO(err)
 	}
+	p.checkCRCs(offset, buf)
 	whole := 0
 	for b, err := range record.Batches(buf) {
 		if err != nil {

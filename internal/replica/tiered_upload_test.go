@@ -382,7 +382,7 @@ func TestUploadsWaitForStabilityAndASession(t *testing.T) {
 	})
 }
 
-// A segment with a damaged batch is not uploaded; the replica goes offline instead.
+// A segment with a damaged batch is not uploaded, and awaits repair.
 func TestCorruptSegmentIsNotUploaded(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.keepLocal(-1)
@@ -392,8 +392,8 @@ func TestCorruptSegmentIsNotUploaded(t *testing.T) {
 		_, err := c.produce(1, record.BuilderOptions{})
 		c.must(err)
 		settle(5 * time.Second)
-		if c.expectRemote(0, 0); p.Err() == nil || !strings.Contains(p.Err().Error(), "corrupt") {
-			t.Errorf("the replica's state: %v", p.Err())
+		if c.expectRemote(0, 0); p.Err() != nil || len(p.log().Damaged()) != 1 {
+			t.Errorf("the replica's state: %v, damage %v", p.Err(), p.log().Damaged())
 		}
 	})
 }

@@ -43,6 +43,9 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
 	follower := req.ReplicaID >= 0 && authorizeNode(r)
+	if isRepair(r, req) {
+		r.ExemptFromQuotas()
+	}
 	maxBytes, withinQuota := r.AdmitFetch()
 	req.MaxBytes = min(req.MaxBytes, maxBytes)
 	if !withinQuota && req.SessionEpoch == initialSessionEpoch {
@@ -73,6 +76,12 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 		return network.CloseConnection(err)
 	}
 	return network.ReplySegments(frame, release)
+}
+
+// isRepair reports whether another broker fetches to repair a damaged segment. As for replication, CLUSTER_ACTION
+// suffices.
+func isRepair(r *network.Request, req *kmsg.FetchRequest) bool {
+	return req.ReplicaID == core.DebugConsumerID && r.FromBroker()
 }
 
 // fetch fills resp. The segment files that it refers to stay valid until release is called.
@@ -133,7 +142,7 @@ func (a *brokerAPI) admitFetch(
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
 			rejected[i] = kerr.UnknownTopicID
-		case req.ReplicaID < 0 && !authorizeConsume(r, name):
+		case req.ReplicaID < 0 && !isRepair(r, req) && !authorizeConsume(r, name):
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
 			rejected[i] = kerr.UnsupportedCompressionType
@@ -179,7 +188,7 @@ func (a *brokerAPI) fetchResponse(
 			p.ErrorCode = errorCode(err)
 		} else {
 			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
-			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 {
+			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 && !isRepair(r, req) {
 				a.recordOutOfRange(r, result.Partitions[next].Err)
 			}
 			next++

@@ -333,6 +333,7 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				"remote.log.storage.snapshot.credentials.enable",
 				"http.listen", "cluster.id", "metrics.max.topics", "ledger.topic.enable", "producer.id.max.count",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
+				"log.scrub.bytes.per.second", "log.scrub.interval.ms",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
 				"http.security.protocol", "connection.authentication.timeout.ms", "java.security.auth.login.config",
 				"java.security.krb5.conf", "sasl.oauthbearer.header.urlencode",

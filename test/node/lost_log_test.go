@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // Recovery neither scans nor truncates below the recovery point, so a corrupt batch there is found on read. The read
-// returns KAFKA_STORAGE_ERROR, the failure is logged, and only that partition loses its leader. This holds after both
-// clean and unclean shutdowns.
-func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
+// returns KAFKA_STORAGE_ERROR, the damage is logged, and the partition stays online. This holds after both clean and
+// unclean shutdowns.
+func TestABadBatchBelowTheRecoveryPointFailsOnlyItsReads(t *testing.T) {
 	t.Parallel()
 	for _, unclean := range []bool{false, true} {
 		n := start(t)
@@ -47,31 +49,28 @@ func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
 		if p := c.fetch(11, at(tp, 1)); p.ErrorCode != 56 || len(p.RecordBatches) != 0 {
 			t.Errorf("unclean %v: reading the damage: error %d, %d bytes", unclean, p.ErrorCode, len(p.RecordBatches))
 		}
-		for deadline := time.Now().Add(testTimeout); ; {
-			p := c.metadata(tp).Partitions[0]
-			if p.Leader == -1 && p.ErrorCode == 5 {
-				break
+		harness.Eventually(t, testTimeout, 20*time.Millisecond, func() error {
+			for line := range strings.Lines(n.Log()) {
+				if strings.Contains(line, "segment-damaged") && strings.Contains(line, fmt.Sprintf("%q", tp.name)) &&
+					strings.Contains(line, "00000000000000000000.log") {
+					return nil
+				}
 			}
-			if time.Now().After(deadline) {
-				t.Fatalf("unclean %v: the controller has not taken the leader away: %+v\n%s", unclean, p, n.Log())
+			return fmt.Errorf("unclean %v: no event names the partition and the file:\n%s", unclean, n.Log())
+		})
+		for _, offset := range []int64{0, 2} {
+			if p := c.fetch(11, at(tp, offset)); p.ErrorCode != 0 || len(p.RecordBatches) == 0 {
+				t.Errorf("unclean %v: reading intact offset %d: error %d", unclean, offset, p.ErrorCode)
 			}
 		}
-		if p := c.produce(9, tp, 0, exampleA()); p.ErrorCode != 56 && p.ErrorCode != 6 {
-			t.Errorf("unclean %v: a lost log takes records: error %d", unclean, p.ErrorCode)
+		if base := c.mustProduce(tp, 0, exampleA()); base != 4 {
+			t.Errorf("unclean %v: the damaged partition stores at %d", unclean, base)
 		}
 		if base := c.mustProduce(other, 0, exampleA()); base != 3 {
 			t.Errorf("unclean %v: the other partition stores at %d", unclean, base)
 		}
 		if got := len(n.read(t, path)); got != before {
 			t.Errorf("unclean %v: the damaged file has %d bytes, had %d", unclean, got, before)
-		}
-		told := false
-		for line := range strings.Lines(n.Log()) {
-			told = told || strings.Contains(line, `"level":"ERROR"`) &&
-				strings.Contains(line, fmt.Sprintf("%q", tp.name)) && strings.Contains(line, "00000000000000000000.log")
-		}
-		if !told {
-			t.Errorf("unclean %v: no error in the log names the partition and the file:\n%s", unclean, n.Log())
 		}
 		dirs := do[*kmsg.DescribeLogDirsResponse](c, 4, kmsg.NewPtrDescribeLogDirsRequest())
 		if len(dirs.Dirs) != 1 || dirs.Dirs[0].ErrorCode != 0 {

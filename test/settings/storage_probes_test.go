@@ -110,6 +110,8 @@ var storageProbes = []probe{
 	{"replica.high.watermark.checkpoint.interval.ms=100", "", 1, checkpoints("replication-offset-checkpoint")},
 	{"log.initial.task.delay.ms=60000", "log.retention.hours=1", 1, not(expires)},
 	{"log.retention.check.interval.ms=60000", "log.retention.hours=1", 1, not(expires)},
+	{"log.scrub.bytes.per.second=0", "log.scrub.interval.ms=0", 1, not(scrubsRepeatedly)},
+	{"log.scrub.interval.ms=0", "", 1, scrubsRepeatedly},
 	{"log.max.open.files=16", "", 1, func(c *cluster) bool {
 		c.alterTopic(smallSegments)
 		c.write(40, sized(100))
@@ -257,4 +259,13 @@ func moveRequest(c *cluster, topic string) kmsg.Request {
 func moves(c *cluster, topic string) bool {
 	c.write(20, message{topic: topic, value: make([]byte, 5000)})
 	return c.countDuring("rename /(data|other)/"+topic+"-0$", 3, func() { c.must(c.do(moveRequest(c, topic))) }) > 0
+}
+
+// scrubsRepeatedly observes whether the scrub still reads after it had time for a pass.
+func scrubsRepeatedly(c *cluster) bool {
+	c.write(1, sized(100))
+	advance(5)
+	before := c.nodes[1].Replicas().ScrubStats().Bytes
+	advance(5)
+	return c.nodes[1].Replicas().ScrubStats().Bytes > before
 }

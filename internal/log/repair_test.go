@@ -1,0 +1,245 @@
+package log
+
+import (
+	"bytes"
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// replicaBatch is the size in bytes of each batch of newReplica.
+var replicaBatch = len(batch(3, 4, ts0))
+
+// newReplica returns a flushed log of 8 batches of 3 records in the given epoch, in segments at offsets 0 and 12.
+func newReplica(t *testing.T, epoch int32) *tester {
+	c := DefaultConfig()
+	c.SegmentBytes, c.IndexIntervalBytes = int32(4*replicaBatch), 0
+	x := newTester(t, c).open()
+	for range 8 {
+		if _, err := x.try(batch(3, 4, ts0), epoch, AppendOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return x.commit()
+}
+
+func (x *tester) commit() *tester {
+	x.t.Helper()
+	x.log.SetHighWatermark(x.leo())
+	if err := x.log.Flush(); err != nil {
+		x.t.Fatal(err)
+	}
+	return x
+}
+
+// flip durably inverts the bits of mask in one byte of the segment at base.
+func (x *tester) flip(base int64, pos int, mask byte) {
+	x.t.Helper()
+	f, err := x.fs.OpenFile(x.dir+"/"+logName(base), os.O_RDWR, 0)
+	if err != nil {
+		x.t.Fatal(err)
+	}
+	defer f.Close()
+	_, err = f.WriteAt([]byte{x.file(logName(base))[pos] ^ mask}, int64(pos))
+	if err = errors.Join(err, f.Sync()); err != nil {
+		x.t.Fatal(err)
+	}
+}
+
+// scrub checks every segment and returns the damage.
+func (x *tester) scrub() []Damage {
+	x.t.Helper()
+	for offset := int64(0); offset < x.leo(); {
+		next, err := x.log.Scrub(offset, func(int) error { return nil })
+		if err != nil {
+			x.t.Fatal(err)
+		}
+		offset = next
+	}
+	return x.log.Damaged()
+}
+
+func (x *tester) fetch(offset int64) ([]byte, Removal, error) {
+	v := x.log.View()
+	defer v.Release()
+	d, err := v.Read(offset, v.HighWatermark, 1<<20, true)
+	if err != nil {
+		return nil, Removal{}, err
+	}
+	data, err := d.ReadAll(nil)
+	if offset >= v.Removal.End {
+		return data, Removal{}, err
+	}
+	return data, v.Removal, err
+}
+
+// repairFrom scrubs the log, which must be damaged, and repairs it.
+func (x *tester) repairFrom(others ...*tester) (err error) {
+	x.t.Helper()
+	var peers []Peer
+	for _, y := range others {
+		peers = append(peers, Peer{Name: "peer", Read: y.fetch})
+	}
+	damaged := x.scrub()
+	if len(damaged) == 0 {
+		x.t.Fatal("the scrub found no damage")
+	}
+	for _, d := range damaged {
+		err = errors.Join(err, x.log.Repair(d.Base, peers))
+	}
+	return err
+}
+
+func TestAFlippedBitAnywhereInASegmentIsRepaired(t *testing.T) {
+	t.Parallel()
+	peer := newReplica(t, 2)
+	for _, base := range []int64{0, 12} { // sealed and active
+		for pos := range 4 * replicaBatch {
+			for _, mask := range []byte{0x01, 0x04, 0x80} {
+				x := newReplica(t, 2)
+				x.flip(base, pos, mask)
+				if err := x.repairFrom(peer); err != nil || !bytes.Equal(x.file(logName(base)), peer.file(logName(base))) {
+					t.Fatalf("segment %d, byte %d, mask %#x: not restored: %v", base, pos, mask, err)
+				}
+				if left := x.scrub(); len(left) > 0 || x.count(EventDamaged) != 1 || x.count(EventRepaired) != 1 {
+					t.Fatalf("segment %d, byte %d, mask %#x: damage %v, events %v", base, pos, mask, left, x.events)
+				}
+			}
+		}
+	}
+}
+
+func TestReplicasThatAreAllDamagedRepairEachOther(t *testing.T) {
+	t.Parallel()
+	all := []*tester{newReplica(t, 0), newReplica(t, 0), newReplica(t, 0)}
+	want := all[0].file(logName(0))
+	for i, x := range all { // each of the first three batches is intact on one replica
+		x.flip(0, i*replicaBatch+70, 1)
+		x.flip(0, (i+1)%3*replicaBatch+70, 1)
+	}
+	for i, x := range all {
+		if err := x.repairFrom(all[(i+1)%3], all[(i+2)%3]); err != nil || !bytes.Equal(x.file(logName(0)), want) {
+			t.Errorf("replica %d is not restored: %v", i, err)
+		}
+	}
+}
+
+func TestTheLastCopyIsKeptAndItsIntactRecordsAreServed(t *testing.T) {
+	t.Parallel()
+	for _, pos := range []int{7, 8, 70} { // base offset, length, records
+		x, damagedToo, otherHistory := newReplica(t, 1), newReplica(t, 1), newReplica(t, 0)
+		intact := x.file(logName(0))
+		x.flip(0, replicaBatch+pos, 0x40)
+		damagedToo.flip(0, replicaBatch+71, 1)
+		before := x.file(logName(0))
+		if err := x.repairFrom(damagedToo, otherHistory); err == nil || !bytes.Equal(x.file(logName(0)), before) {
+			t.Fatalf("byte %d: the segment was replaced: %v", pos, err)
+		}
+		if got := x.scrub(); !slices.Equal(got, []Damage{{0, 3, 6}}) || x.count(EventDamaged) != 1 {
+			t.Errorf("byte %d: damage %v, events %v", pos, got, x.events)
+		}
+		for offset, want := range map[int64][]byte{0: intact[:replicaBatch], 4: nil, 6: intact[2*replicaBatch:]} {
+			if got, _, err := x.fetch(offset); !bytes.Equal(got, want) || errors.Is(err, errDamaged) != (want == nil) {
+				t.Errorf("byte %d: read %d bytes at offset %d, want %d: %v", pos, len(got), offset, len(want), err)
+			}
+		}
+		if err := x.log.AdvanceLogStart(6, "test"); err != nil {
+			t.Fatal(err)
+		}
+		if err := x.repairFrom(); err != nil || len(x.scrub()) > 0 {
+			t.Errorf("byte %d: deleted records are still damaged: %v", pos, err)
+		}
+	}
+}
+
+func TestATruncationDuringAScrubIsNotDamage(t *testing.T) {
+	t.Parallel()
+	x := newReplica(t, 0)
+	_, err := x.log.Scrub(0, func(int) error { return x.log.TruncateTo(3, "test") })
+	if err != nil || x.count(EventDamaged) > 0 {
+		t.Errorf("error %v, events %v", err, x.events)
+	}
+}
+
+func TestACrashDuringARepairLeavesTheOldOrTheNewSegment(t *testing.T) {
+	t.Parallel()
+	x, peer := newReplica(t, 0).close(), newReplica(t, 0)
+	fault := vfs.NewFault(x.mem)
+	x.fs = fault
+	x.open(clean).flip(0, replicaBatch+70, 1)
+	damaged := x.file(logName(0))
+	var images []*tester
+	fault.Watch(func(vfs.Operation) *vfs.Failure {
+		images = append(images, x.fork(vfs.LoseUnsynced, 0), x.fork(vfs.LoseNothing, 0))
+		return nil
+	})
+	if err := x.repairFrom(peer); err != nil {
+		t.Fatal(err)
+	}
+	for i, y := range images {
+		got := y.open(recoverFrom(24)).file(logName(0))
+		if y.leo() != 24 || !bytes.Equal(got, damaged) && !bytes.Equal(got, peer.file(logName(0))) {
+			t.Fatalf("image %d: end offset %d, segment of %d bytes", i, y.leo(), len(got))
+		}
+	}
+}
+
+func TestARepairedSegmentKeepsItsAbortedTransactions(t *testing.T) {
+	t.Parallel()
+	x, peer := newTester(t, DefaultConfig()).open(), newTester(t, DefaultConfig()).open()
+	for _, y := range []*tester{x, peer} {
+		y.append(idempotent(7, 0, 0, 2, true))
+		y.end(marker(7, 0, false, 0))
+		y.commit()
+	}
+	x.flip(0, len(x.file(logName(0)))-1, 1) // the marker
+	if err := x.repairFrom(peer); err != nil {
+		t.Fatal(err)
+	}
+	if got := x.close().open(clean).aborted(); !slices.Equal(got, []AbortedTxn{{7, 0}}) {
+		t.Errorf("aborted transactions: %v", got)
+	}
+}
+
+// One replica has removed a deleted key's value and tombstone, and the other has neither. Taking only the damaged batch
+// from the peer would leave the value without its tombstone.
+func TestARepairFromADifferentlyCompactedPeerRestoresNoDeletedKey(t *testing.T) {
+	t.Parallel()
+	for _, localIsCompacted := range []bool{true, false} {
+		x, peer := compactedTester(t), compactedTester(t)
+		for _, y := range []*tester{x, peer} {
+			y.write(record.BuilderOptions{}, kv{"a", "1"}, kv{"deleted", "v"})
+			y.write(record.BuilderOptions{}, kv{"b", "1"}, kv{"deleted", "-"})
+			if (y == x) == localIsCompacted {
+				y.passes(2)
+			} else {
+				y.write(record.BuilderOptions{}, kv{"filler", "x"})
+				y.write(record.BuilderOptions{}, kv{"filler", "x"})
+			}
+			y.commit()
+		}
+		base := int64(2) // the tombstone
+		if localIsCompacted {
+			base = 0
+		}
+		x.flip(base, record.HeaderSize+2, 1)
+		if err := x.repairFrom(peer); err != nil {
+			t.Fatalf("compacted %v: %v", localIsCompacted, err)
+		}
+		x.log.repaired.Store(false) // as the cleaner does
+		for pass := range 3 {
+			if got := x.table(); !maps.Equal(got, map[string]string{"a": "1", "b": "1", "filler": "x"}) {
+				t.Errorf("compacted %v, after %d passes: %v", localIsCompacted, pass, got)
+			}
+			x.passes(1)
+		}
+		if len(x.scrub()) > 0 || x.removal().End != 4 {
+			t.Errorf("compacted %v: damage %v, removal %+v", localIsCompacted, x.log.Damaged(), x.removal())
+		}
+	}
+}

@@ -1,0 +1,183 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/record"
+)
+
+// Peer reads committed records from another broker's replicas, in any role. It is used by one goroutine.
+type Peer interface {
+	// Read fetches one partition at q.FetchOffset, without waiting and without checking leader epochs. The caller may
+	// keep the records.
+	Read(ctx context.Context, q FollowQuery) (Followed, error)
+	// Close releases the connection, if any.
+	Close()
+}
+
+const (
+	maxRepairBackoff = 30 * time.Second
+	// repairRest is the ratio of the pause after an attempt to its duration. Attempts are not throttled, so this bounds
+	// the share of the disk's time that repeated ones take.
+	repairRest = 10
+	// repairAttempts is the number of failures after which damage is reported as unrepaired. Attempts continue.
+	repairAttempts = 3
+)
+
+// errSourceDamaged keeps a damaged leader from making a follower start again, which could discard the last intact copy.
+var errSourceDamaged = &log.StorageError{Op: "replicate", Err: errors.New("the leader has a damaged segment")}
+
+// repairState is the state of a partition that has suspected or damaged segments.
+type repairState struct {
+	pause    time.Duration
+	due      time.Time
+	failures map[int64]int // by segment base
+}
+
+// repair checks suspected segments and repairs damaged ones until ctx is done.
+func (s *scrubber) repair(ctx context.Context) {
+	states := map[*Partition]*repairState{}
+	before := s.snapshot().Damaged // found by the previous process
+	for sleep(ctx, scrubPoll) {
+		var damaged []scrubPosition
+		next := map[*Partition]*repairState{}
+		for _, p := range s.m.partitions() {
+			if p.Err() != nil {
+				continue
+			}
+			for _, d := range before {
+				if d.compare(p) == 0 {
+					p.log().Suspect(d.Offset)
+				}
+			}
+			if state := s.repairPartition(ctx, p, states[p]); state != nil {
+				next[p] = state
+			}
+			for _, d := range p.log().Damaged() {
+				damaged = append(damaged, scrubPosition{p.topic, p.id, d.Base})
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		states, before = next, nil
+		slices.SortFunc(damaged, compareScrubPositions)
+		if !slices.Equal(damaged, s.snapshot().Damaged) {
+			s.update(func(p *scrubProgress) { p.Damaged = damaged })
+			s.save()
+		}
+	}
+}
+
+// repairPartition makes one attempt if it is due. state and the result are nil for a healthy partition.
+func (s *scrubber) repairPartition(ctx context.Context, p *Partition, state *repairState) *repairState {
+	l, began := p.log(), time.Now()
+	if state != nil && began.Before(state.due) {
+		return state
+	}
+	suspects := l.TakeSuspects()
+	for _, base := range suspects {
+		_, err := l.Scrub(base, func(bytes int) error {
+			s.bytes.Add(int64(bytes))
+			return ctx.Err()
+		})
+		if ctx.Err() == nil {
+			s.failed(p, err)
+		}
+	}
+	damaged := l.Damaged()
+	if len(suspects) == 0 && len(damaged) == 0 {
+		return nil
+	}
+	if state == nil {
+		state = &repairState{}
+	}
+	peers, closePeers := p.peers(ctx)
+	defer closePeers()
+	failures := map[int64]int{}
+	for _, d := range damaged {
+		err := l.Repair(d.Base, peers)
+		if err == nil || ctx.Err() != nil {
+			continue
+		}
+		_ = p.failedIO(err)
+		if failures[d.Base] = state.failures[d.Base]; errors.Is(err, log.ErrCleaning) || p.Err() != nil {
+			continue
+		}
+		if failures[d.Base]++; failures[d.Base] == repairAttempts {
+			l.ReportUnrepaired(d, err)
+		}
+	}
+	state.failures, state.pause = failures, backoff.Next(state.pause, scrubPoll/2, maxRepairBackoff)
+	state.due = time.Now().Add(max(state.pause, repairRest*time.Since(began)))
+	return state
+}
+
+// peers returns the partition's other replicas on unfenced brokers. One outside the ISR serves as well as any: its
+// batches are checked against the local leader epochs.
+func (p *Partition) peers(ctx context.Context) (peers []log.Peer, closeAll func()) {
+	var opened []Peer
+	for _, id := range p.Role().Replicas {
+		if b, ok := p.m.broker(id); !ok || b.Fenced || id == p.m.o.BrokerID || p.m.o.Peer == nil {
+			continue
+		}
+		peer := p.m.o.Peer(id)
+		opened = append(opened, peer)
+		var unreachable error // so that each read does not wait for a timeout again
+		peers = append(peers, log.Peer{
+			Name: fmt.Sprintf("broker %d", id),
+			Read: func(offset int64) ([]byte, log.Removal, error) {
+				if unreachable != nil {
+					return nil, log.Removal{}, unreachable
+				}
+				q := FollowQuery{Topic: p.topic, TopicID: p.topicID, Partition: p.id}
+				q.FetchOffset = offset
+				var a Followed
+				if a, unreachable = peer.Read(ctx, q); unreachable != nil {
+					return nil, log.Removal{}, unreachable
+				}
+				return a.Records, a.Removal, a.Err
+			},
+		})
+	}
+	return peers, func() {
+		for _, peer := range opened {
+			peer.Close()
+		}
+	}
+}
+
+// checkRefetch verifies the records for a lagging follower that fetches the same offset again. Fetches do not read the
+// records, so that is the leader's only sign that the follower rejects them.
+func (p *Partition) checkRefetch(follower int32, offset int64, d log.Data) {
+	p.mu.Lock()
+	last, known := p.laggingAt[follower]
+	if p.laggingAt == nil {
+		p.laggingAt = map[int32]int64{}
+	}
+	p.laggingAt[follower] = offset
+	p.mu.Unlock()
+	if !known || last != offset {
+		return
+	}
+	if records, err := d.ReadAll(nil); err == nil {
+		p.checkCRCs(offset, records)
+	}
+}
+
+// checkCRCs suspects the segment of records, which were read at offset, if a batch is invalid.
+func (p *Partition) checkCRCs(offset int64, records []byte) {
+	for b, err := range record.Batches(records) {
+		if err != nil || b.VerifyCRC() != nil {
+			p.log().Suspect(offset)
+			return
+		}
+		offset = b.LastOffset()
+	}
+}
