@@ -100,7 +100,11 @@ func TestAFlippedBitAnywhereInASegmentIsRepaired(t *testing.T) {
 	peer := newReplica(t, 2)
 	for _, base := range []int64{0, 12} { // sealed and active
 		for pos := range 4 * replicaBatch {
-			for _, mask := range []byte{0x01, 0x04, 0x80} {
+			masks := []byte{1 << (pos % 8)}
+			if pos%replicaBatch < crcStart { // the fields that the CRC does not cover
+				masks = []byte{0x01, 0x04, 0x80}
+			}
+			for _, mask := range masks {
 				x := newReplica(t, 2)
 				x.flip(base, pos, mask)
 				if err := x.repairFrom(peer); err != nil || !bytes.Equal(x.file(logName(base)), peer.file(logName(base))) {

@@ -24,20 +24,18 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // node is broker 1's replica manager on an in-memory file system, with its metadata.
 type node struct {
-	t     testing.TB
-	m     *Manager
-	fs    *vfs.Mem
-	files vfs.FS // fs, perhaps with faults
-	path  string // of the log directory, "" for /data
-	more  []string
-	// losesLog is set if the test loses a log, which makes shutdown unclean.
-	losesLog bool
-	logs     *bytesLogger
-	img      *metadata.Image
-	offset   int64
-	configs  map[string]TopicConfig
-	events   *Events
-	altered  chan altered
+	t       testing.TB
+	m       *Manager
+	fs      *vfs.Mem
+	files   vfs.FS // fs, perhaps with faults
+	path    string // of the log directory, "" for /data
+	more    []string
+	logs    *bytesLogger
+	img     *metadata.Image
+	offset  int64
+	configs map[string]TopicConfig
+	events  *Events
+	altered chan altered
 }
 
 // altered is an AlterPartition sent by the manager.
@@ -74,8 +72,7 @@ func newNode(t testing.TB, with ...func(*Options)) *node {
 	n.files = n.fs
 	n.start(with...)
 	t.Cleanup(func() {
-		var corrupt *log.CorruptError
-		if err := n.m.Close(context.Background(), -1); err != nil && !(n.losesLog && errors.As(err, &corrupt)) {
+		if err := n.m.Close(context.Background(), -1); err != nil {
 			t.Errorf("close: %v", err)
 		}
 	})
