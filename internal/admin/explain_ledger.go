@@ -122,8 +122,11 @@ func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string
 			why = requested.Actor + " requested this election, which no setting prevents"
 		}
 		x.addRemark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
-			"%s: broker %d was elected though it was not in sync: records from offset %d on are lost, and their offsets are reused",
+			"%s: broker %d was elected though it was not in sync: any records from offset %d on are lost, and their offsets are reused",
 			name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
+	}
+	if e := p.last(ledger.Recovery); e != nil && p.HighWatermark < 0 {
+		x.addRemark(e, ledger.Decode[ledger.RecoveryInfo](e).Advice, "%s: no leader, %s", name, e.Cause)
 	}
 	if e := p.last(ledger.ISRChange); e != nil && e.Warning {
 		x.addRemark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)",

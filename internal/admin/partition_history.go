@@ -83,7 +83,7 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 		case ledger.UncleanElection:
 			h.epoch(ledger.Decode[ledger.UncleanElectionInfo](e).LeaderEpoch).Unclean = true
 			fallthrough
-		case ledger.ISRChange, ledger.Truncation, ledger.LogStart, ledger.Disk, ledger.Admin:
+		case ledger.ISRChange, ledger.Recovery, ledger.Truncation, ledger.LogStart, ledger.Disk, ledger.Admin:
 			h.Events = append(h.Events, e)
 		}
 	}

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -54,6 +56,8 @@ type Partition struct {
 	Error          string  `json:"error,omitempty"`
 	// Tier is nil unless the partition is tiered and its leader responded.
 	Tier *wire.TierPartition `json:"tier,omitempty"`
+	// Recovery is nil unless the partition has no leader and a broker knows what the election is waiting for.
+	Recovery *candidate.Status `json:"recovery,omitempty"`
 }
 
 // Config is a setting with the source of its value.
@@ -111,11 +115,15 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 	if effective["remote.storage.enable"] == "true" {
 		tiered = tieredPartitions(ctx, client, topic)
 	}
+	recovery := recoveryStatus(ctx, client, detail)
 	for _, p := range detail.Partitions.Sorted() {
 		partition := Partition{
 			Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
 			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1,
 			HighWatermark: -1, Tier: tiered[kafka.TopicPartition{Topic: topic, Partition: p.Partition}],
+		}
+		if p.Leader < 0 {
+			partition.Recovery = recovery[p.Partition]
 		}
 		_, responded := ends.Lookup(topic, p.Partition)
 		switch minISR, _ := strconv.Atoi(effective["min.insync.replicas"]); {
@@ -143,6 +151,47 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 	view.Durability = durability(detail.Partitions.NumReplicas(), effective["min.insync.replicas"],
 		effective["flush.messages"])
 	return view, nil
+}
+
+// recoveryStatus asks the live brokers why partitions of a topic have no leader. It omits the partitions that no
+// broker explains; Apache Kafka's explain none.
+func recoveryStatus(ctx context.Context, client *kgo.Client, topic kadm.TopicDetail) map[int32]*candidate.Status {
+	if !slices.ContainsFunc(topic.Partitions.Sorted(), func(p kadm.PartitionDetail) bool { return p.Leader < 0 }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	brokers := client.DiscoveredBrokers()
+	views := make([]map[int32]*candidate.Status, len(brokers))
+	var all sync.WaitGroup
+	for i, broker := range brokers {
+		all.Go(func() {
+			req := kmsg.NewPtrDescribeClusterRequest()
+			req.UnknownTags.Set(wire.TagRecovery, []byte(topic.Topic))
+			if resp, err := req.RequestWith(ctx, broker); err == nil {
+				_ = json.Unmarshal(wire.RecoveryField(&resp.UnknownTags), &views[i])
+			}
+		})
+	}
+	all.Wait()
+	// The brokers' views differ by up to one heartbeat interval. The one with the most reports is the latest.
+	reports := func(s *candidate.Status) (n int) {
+		for _, r := range s.Replicas {
+			if r.EndOffset >= 0 {
+				n++
+			}
+		}
+		return n
+	}
+	merged := map[int32]*candidate.Status{}
+	for _, view := range views {
+		for id, s := range view {
+			if s != nil && (merged[id] == nil || reports(s) > reports(merged[id])) {
+				merged[id] = s
+			}
+		}
+	}
+	return merged
 }
 
 // offsetsOf returns a topic's log start offsets and high watermarks, omitting partitions whose leader is unavailable.

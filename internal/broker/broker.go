@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/wire"
@@ -57,6 +58,10 @@ type Options struct {
 	Publish func(image *metadata.Image, delta *metadata.Delta) error
 	// FullDirectories returns the log directories that are down to the disk reserve. It is called for each heartbeat.
 	FullDirectories func() [][16]byte
+	// LeaderlessLogs returns the reports for the local replicas of partitions without a leader. OnCandidates receives
+	// the controller's view of those that still have none. Set both or neither; they must not block.
+	LeaderlessLogs func() []candidate.Report
+	OnCandidates   func([]candidate.Report)
 	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
 	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
 	OnHealthChange func(problem string)
@@ -300,6 +305,9 @@ func (b *Broker) SetOfflineDirs(dirs [][16]byte) {
 		})
 	}
 }
+
+// ReportLogs sends the result of Options.LeaderlessLogs without waiting for the next heartbeat. It does not block.
+func (b *Broker) ReportLogs() { b.life.logsChanged.Store(true); b.life.nudge() }
 
 // SetCordonedDirs reports the log directories that take no new replicas.
 func (b *Broker) SetCordonedDirs(dirs [][16]byte) { b.life.setCordoned(dirs) }

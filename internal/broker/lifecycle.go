@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -77,6 +79,8 @@ type lifecycle struct {
 	lastResponse atomic.Int64           // time of the last heartbeat response, in Unix nanoseconds
 	rejected     atomic.Pointer[string] // why the controller rejects this broker, or nil
 	problem      string                 // last value passed to OnHealthChange; owned by run
+	unsentLogs   []candidate.Report     // the rest of the current round of log reports; owned by run
+	logsChanged  atomic.Bool            // a partition has lost its leader since that round began
 }
 
 func newLifecycle(opts *Options) *lifecycle {
@@ -246,6 +250,8 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		full = l.opts.FullDirectories()
 	}
 	wire.SetFullDirectories(req, full)
+	logs := l.nextLogReports()
+	wire.SetLogReports(&req.UnknownTags, logs)
 	attempt, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	resp, err := l.do(attempt, req)
@@ -267,6 +273,10 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		l.ackedOffline.Store(int32(len(*offline)))
 	}
 	l.rejected.Store(nil)
+	l.unsentLogs = l.unsentLogs[len(logs):]
+	if candidates, _, err := wire.LogReports(&response.UnknownTags, math.MaxInt); err == nil && len(candidates) > 0 {
+		l.opts.OnCandidates(candidates)
+	}
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
 		l.logger.Info("broker fencing state changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,
 			"fenced", response.IsFenced)
@@ -290,10 +300,20 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		return 0, true
 	case req.WantShutdown:
 		return shutdownInterval, false
-	case !response.IsCaughtUp, response.IsFenced:
+	case !response.IsCaughtUp, response.IsFenced, len(l.unsentLogs) > 0, l.logsChanged.Load():
 		return catchUpInterval, false
 	}
 	return interval, false
+}
+
+// nextLogReports returns the reports for one heartbeat. All reports are repeated in every heartbeat interval, so they
+// need no acknowledgement and reach a new active controller too.
+func (l *lifecycle) nextLogReports() []candidate.Report {
+	if len(l.unsentLogs) == 0 && l.opts.LeaderlessLogs != nil {
+		l.logsChanged.Store(false)
+		l.unsentLogs = l.opts.LeaderlessLogs()
+	}
+	return l.unsentLogs[:min(len(l.unsentLogs), candidate.MaxReports)]
 }
 
 // setHealth calls OnHealthChange if the problem has changed.

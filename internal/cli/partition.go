@@ -31,8 +31,9 @@ func newPartitionElect(e *env) *cobra.Command {
 		Short: "Run a preferred or unclean leader election",
 		Long: `Elect the preferred replica (the first in the assignment) if it is in sync.
 
-With --unclean, a leaderless partition may elect an out-of-sync replica. Records that this
-replica lacks are lost, so use it only if the in-sync replicas will not return.`,
+With --unclean, a leaderless partition elects the running replica with the most complete log,
+or restarts empty if no replica has a log. Records that this replica lacks are lost, so use it
+only if the others will not return. "stele topic describe" shows what each replica holds.`,
 		Example: `  stele partition elect --all
   stele partition elect orders-0 orders-3
   stele partition elect --unclean orders-3`,

@@ -203,7 +203,16 @@ func (e *env) showTopic(view admin.Topic) error {
 		}
 		t.add(row...)
 	}
-	return e.show(nil, t)
+	if err := e.show(nil, t); err != nil {
+		return err
+	}
+	for _, p := range view.Partitions {
+		if p.Recovery != nil {
+			e.printLine("  %s-%d is %s.", view.Topic, p.Partition, p.Recovery.Summary())
+			e.printLine("    %s", p.Recovery.Advice)
+		}
+	}
+	return nil
 }
 
 func newTopicAlter(e *env) *cobra.Command {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -31,6 +32,12 @@ type contact struct {
 	refused bool
 	// fullDirs are the log directories that the last heartbeat reported as full.
 	fullDirs []kafka.UUID
+	// registered is when this incarnation registered, or zero if that was with another controller.
+	registered time.Time
+	// logs has the broker's reports for leaderless partitions. It is nil if the broker does not report.
+	logs map[kafka.TopicIDPartition]candidate.Report
+	// reported are the reports of the heartbeat that is being processed.
+	reported []candidate.Report
 }
 
 func (c *Controller) contact(id int32) *contact {
@@ -104,7 +111,7 @@ func (c *Controller) RegisterBroker(at At, req *kmsg.BrokerRegistrationRequest) 
 		clean := req.Version >= 3 && req.PreviousBrokerEpoch == old.Epoch
 		o.leaveISRs(req.BrokerID, !clean)
 		k := c.contact(req.BrokerID)
-		*k = contact{offset: -1}
+		*k = contact{offset: -1, registered: at.Now}
 	}
 	o.add(rec)
 	return o.result(false, RegisterBrokerReply{BrokerEpoch: epoch})
@@ -241,6 +248,8 @@ type HeartbeatReply struct {
 	IsCaughtUp     bool
 	IsFenced       bool
 	ShouldShutDown bool
+	// Candidates has all replicas of the reported partitions that remain leaderless, grouped by partition.
+	Candidates []candidate.Report
 }
 
 // Heartbeat renews a broker's session and applies its requested state and log directory changes (KIP-631).
@@ -264,6 +273,7 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 			k.shutdownOffset = at.Next + int64(len(o.recs))
 		}
 	}
+	reply.Candidates = o.electReported(k)
 	if reply.ShouldShutDown {
 		*k = contact{offset: -1} // end the session so that a restart can register immediately
 	}
@@ -430,7 +440,8 @@ func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error
 	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost ||
 		ok && was != r.Directory && !b.DirectoryOnline(was) {
 		// The replica may have lost its data, so it must leave the ELR.
-		change.unclean = []int32{b.ID}
+		change.unclean, change.replaced = []int32{b.ID}, []int32{b.ID}
+		delete(o.c.departures[b.ID].partitions, change.key())
 	}
 	change.dirs[b.ID] = r.Directory
 	if !b.DirectoryOnline(r.Directory) {

@@ -612,7 +612,7 @@ func TestM031_cordoned_broker(t *testing.T) {
 func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 	t.Parallel()
 	p := &metadata.Partition{Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: metadata.NoLeader, LeaderEpoch: 3}
-	b := newPartitionChange(kafka.UUID{1}, p)
+	b := newPartitionChange(newCluster(t).c.begin(At{}), kafka.UUID{1}, p)
 	b.level, b.elr, b.minISR, b.mayLead = metadata.LevelLatest, true, 1, func(int32) bool { return false }
 	b.isr, b.unclean = []int32{}, []int32{1}
 	rec := b.build()

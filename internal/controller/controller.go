@@ -5,7 +5,8 @@
 // the caller appends and replays those records. Images are immutable, and the controller keeps one per uncommitted
 // batch, so reverting just discards them.
 //
-// Broker sessions and mutation quotas are soft state: requests update them directly, and they are lost on failover.
+// Broker sessions, log reports and mutation quotas are soft state: requests update them directly, and they are lost on
+// failover.
 //
 // A Controller belongs to one goroutine and has no locks. Its images may be shared.
 package controller
@@ -49,6 +50,8 @@ type Controller struct {
 	active    bool
 	contacts  map[int32]*contact
 	schedules schedules
+	// departures has the latest departure of each broker.
+	departures map[int32]departure
 	// mutations measures the usage of controller_mutation_rate.
 	mutations *quota.Meters
 }
@@ -91,6 +94,7 @@ func New(opt Options) *Controller {
 	img := metadata.EmptyImage()
 	return &Controller{
 		opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, mutations: newMutationMeters(opt.Static),
+		departures: map[int32]departure{},
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -23,6 +24,7 @@ func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 // the ELRs (KIP-966).
 func (o *op) leaveISRs(broker int32, unclean bool) {
 	var recs []metadata.Record
+	left := map[kafka.TopicIDPartition]bool{}
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		inELR := unclean && o.img.ELREnabled() && slices.Contains(p.ELR, broker)
 		if !slices.Contains(p.ISR, broker) && !inELR {
@@ -36,7 +38,13 @@ func (o *op) leaveISRs(broker int32, unclean bool) {
 		if rec := b.build(); rec != nil {
 			recs = append(recs, rec)
 		}
+		if !inELR && b.elr {
+			left[b.key()] = true
+		}
 	})
+	if len(left) > 0 {
+		o.c.departures[broker] = departure{o.now, left}
+	}
 	o.add(recs...)
 }
 
@@ -118,7 +126,7 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	b := o.change(topic, p, noBroker, noBroker)
 	b.how = electPreferred
 	if kind == 1 {
-		b.how = electUnclean
+		b.how = electRequested
 	}
 	rec := b.build()
 	if rec == nil || rec.Leader == metadata.LeaderUnchanged || kind == 0 && rec.Leader != p.Replicas[0] {

@@ -218,5 +218,6 @@ func (c *Controller) Activate(at At, level metadata.Level, credentials ...metada
 func (c *Controller) Deactivate() {
 	c.active = false
 	c.contacts, c.mutations = map[int32]*contact{}, newMutationMeters(c.opt.Static)
+	clear(c.departures)
 	c.Revert()
 }

@@ -15,12 +15,17 @@ const (
 	electOnline election = iota
 	// electPreferred elects the first replica if it is valid, and otherwise falls back to electOnline.
 	electPreferred
-	// electUnclean is like electOnline but falls back to any live replica.
+	// electUnclean is like electOnline but falls back to the most complete live replica, once they have reported.
 	electUnclean
+	// electUncleanNow is like electUnclean but uses only the reports that exist.
+	electUncleanNow
+	// electRequested is like electUncleanNow, and also restarts a partition of which no log is left.
+	electRequested
 )
 
 // partitionChange builds a PartitionChangeRecord. Set the target fields, then call build once. It does not modify p.
 type partitionChange struct {
+	o     *op
 	topic kafka.UUID
 	p     *metadata.Partition
 	level metadata.Level
@@ -39,13 +44,15 @@ type partitionChange struct {
 	recovery int8
 	// unclean are brokers that stopped uncleanly and may have lost data.
 	unclean []int32
+	// replaced are brokers whose log is unusable or was created again. They must also be in unclean.
+	replaced []int32
 
 	targetELR  []int32
 	targetLast []int32
 }
 
-func newPartitionChange(topic kafka.UUID, p *metadata.Partition) *partitionChange {
-	b := &partitionChange{topic: topic, p: p, isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas,
+func newPartitionChange(o *op, topic kafka.UUID, p *metadata.Partition) *partitionChange {
+	b := &partitionChange{o: o, topic: topic, p: p, isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas,
 		adding: p.AddingReplicas,
 		dirs:   map[int32]kafka.UUID{}, recovery: p.RecoveryState, how: electOnline, targetELR: p.ELR,
 		targetLast: p.LastKnownELR}
@@ -57,17 +64,21 @@ func newPartitionChange(topic kafka.UUID, p *metadata.Partition) *partitionChang
 	return b
 }
 
+func (b *partitionChange) key() kafka.TopicIDPartition {
+	return kafka.TopicIDPartition{TopicID: b.topic, Partition: b.p.ID}
+}
+
 // build returns the record, or nil if nothing changes.
 func (b *partitionChange) build() *metadata.PartitionChangeRecord {
 	rec := metadata.NewPartitionChange(b.topic, b.p.ID)
 	b.completeReassignment()
 	b.fillELR()
+	b.fillLastKnownELR()
 	b.elect(rec)
 	b.bumpLeaderEpoch(rec)
 	if !slices.Equal(b.isr, b.p.ISR) && (b.elr || len(b.isr) > 0) {
 		rec.ISR = orEmpty(b.isr)
 	}
-	b.noteLastLeader(rec)
 	if b.level >= metadata.LevelELR {
 		if !slices.Equal(b.targetELR, b.p.ELR) {
 			rec.EligibleLeaderReplicas = orEmpty(b.targetELR)
@@ -125,7 +136,7 @@ func (b *partitionChange) fillELR() {
 	if !b.elr {
 		return
 	}
-	if len(b.isr) >= min(b.minISR, len(b.replicas)) {
+	if b.hasMinISR() {
 		b.targetELR, b.targetLast = nil, nil
 		return
 	}
@@ -138,6 +149,49 @@ func (b *partitionChange) fillELR() {
 	}
 	slices.Sort(elr)
 	b.targetELR = elr
+}
+
+// hasMinISR reports whether the high watermark can advance, past the replicas outside the ISR.
+func (b *partitionChange) hasMinISR() bool { return len(b.isr) >= min(b.minISR, len(b.replicas)) }
+
+// fillLastKnownELR adds the replicas that had every committed record when they stopped but may have lost some since.
+// If the partition loses its leader, that leader comes first, as in Kafka.
+func (b *partitionChange) fillLastKnownELR() {
+	if !b.elr {
+		return
+	}
+	add := func(ids ...int32) { b.targetLast = slices.Concat(b.targetLast, without(ids, b.targetLast...)) }
+	for _, id := range b.unclean {
+		if !b.hasMinISR() && (slices.Contains(b.p.ISR, id) || slices.Contains(b.p.ELR, id)) {
+			add(id)
+		}
+	}
+	last := b.p.Leader
+	if len(b.isr) == 0 && len(b.p.ISR) > 0 {
+		if last == metadata.NoLeader { // the last ISR member's directory was offline
+			last = b.p.ISR[0]
+		}
+		add(without(b.stoppedWith(last), b.targetELR...)...)
+	}
+	if last != metadata.NoLeader && !b.validLeader(last) {
+		b.targetLast = slices.Concat([]int32{last}, without(b.targetLast, last))
+	}
+	// A log that was created again says nothing about committed records. One replica always stays, or none could be
+	// elected after its log was moved by hand.
+	for _, id := range b.replaced {
+		if b.dirs[id] != kafka.DirLost && len(b.targetLast) > 1 {
+			b.targetLast = without(b.targetLast, id)
+		}
+	}
+}
+
+// trimLastKnownELR removes the replicas that need no comparison while the partition has a leader.
+func (b *partitionChange) trimLastKnownELR() {
+	if len(b.targetLast) == 0 {
+		return
+	}
+	b.targetLast = slices.DeleteFunc(without(b.targetLast, slices.Concat(b.isr, b.targetELR, b.replaced)...),
+		func(id int32) bool { return b.hasMinISR() || !slices.Contains(b.replicas, id) })
 }
 
 func (b *partitionChange) validLeader(id int32) bool {
@@ -165,30 +219,23 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 				return id, true
 			}
 		}
-		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && slices.Contains(b.replicas, b.targetLast[0]) &&
-			b.mayLead(b.targetLast[0]) {
-			// Electing a sole replica cannot lose data relative to another. Kafka still counts it as unclean, which on
-			// a single node would raise an alert for every partition after every crash.
-			b.isr = []int32{b.targetLast[0]}
-			return b.targetLast[0], len(b.replicas) == 1
-		}
 	}
-	if b.how == electUnclean {
-		for _, id := range b.replicas {
-			if b.mayLead(id) {
-				return id, false
-			}
-		}
+	leader, clean = b.chooseByLogs()
+	if leader != metadata.NoLeader && clean {
+		b.isr, b.targetELR, b.recovery = []int32{leader}, nil, metadata.Recovered
 	}
-	return metadata.NoLeader, true
+	return leader, clean
 }
 
 func (b *partitionChange) elect(rec *metadata.PartitionChangeRecord) {
 	leader, clean := b.choose()
 	if !clean {
 		b.isr = []int32{leader}
-		b.targetELR = nil
+		b.targetELR, b.targetLast = nil, nil
 		b.recovery = metadata.Recovering
+	}
+	if leader != metadata.NoLeader {
+		b.trimLastKnownELR()
 	}
 	if leader != b.p.Leader || !clean {
 		rec.Leader = leader
@@ -204,23 +251,6 @@ func (b *partitionChange) bumpLeaderEpoch(rec *metadata.PartitionChangeRecord) {
 	shrinks := b.level < metadata.LevelSkipISREpochBump && !containsAll(b.isr, b.p.ISR) && len(b.isr) > 0
 	if !containsAll(b.replicas, b.p.Replicas) || shrinks {
 		rec.Leader = b.p.Leader
-	}
-}
-
-// noteLastLeader records the last known leader when a partition goes offline, and clears it on election.
-func (b *partitionChange) noteLastLeader(rec *metadata.PartitionChangeRecord) {
-	if !b.elr {
-		return
-	}
-	switch {
-	case rec.Leader == metadata.NoLeader && b.p.Leader != metadata.NoLeader:
-		b.targetLast = []int32{b.p.Leader}
-	case rec.Leader >= 0:
-		b.targetLast = nil
-	case len(b.isr) == 0 && len(b.p.ISR) > 0 && len(b.targetLast) == 0:
-		// The partition was already leaderless because its last ISR member's directory was offline. Record that member,
-		// or no replica could be elected again.
-		b.targetLast = []int32{b.p.ISR[0]}
 	}
 }
 
@@ -256,7 +286,7 @@ func (b *partitionChange) isNothing(rec *metadata.PartitionChangeRecord) bool {
 // change returns a partitionChange configured from the operation's image. Broker gone is treated as inactive and broker
 // back as active; either may be noBroker.
 func (o *op) change(topic *metadata.Topic, p *metadata.Partition, gone, back int32) *partitionChange {
-	b := newPartitionChange(topic.ID, p)
+	b := newPartitionChange(o, topic.ID, p)
 	settings := o.settings(topic.Name)
 	b.level, b.elr, b.minISR = o.img.MetadataVersion(), o.img.ELREnabled(), settings.minISR
 	if settings.unclean {

@@ -100,9 +100,12 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	b.replicas, b.isr = without(p.Replicas, p.AddingReplicas...), without(p.ISR, p.AddingReplicas...)
 	b.adding, b.removing = nil, nil
 	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
-	if len(b.isr) == 0 && !eligible && b.how != electUnclean {
-		return errorf(ErrInvalidReplicaAssignment,
-			"no original replica is in the ISR, and unclean.leader.election.enable is false")
+	if len(b.isr) == 0 && !eligible {
+		if b.how != electUnclean {
+			return errorf(ErrInvalidReplicaAssignment,
+				"no original replica is in the ISR, and unclean.leader.election.enable is false")
+		}
+		b.how = electUncleanNow // the replicas that an election would wait for are being removed
 	}
 	if rec := b.build(); rec != nil {
 		o.add(rec)

@@ -92,8 +92,10 @@ func (c *Controller) Tick(at At) Result {
 		return o.result(false, nil)
 	}
 	if due(c.schedules.unclean) {
-		if !o.electUncleanLeaders() {
-			c.schedules.unclean = now.Add(c.opt.Static.Duration("unclean.leader.election.interval.ms"))
+		// Set first, because an election that waits for reports moves it forward.
+		c.schedules.unclean = now.Add(c.opt.Static.Duration("unclean.leader.election.interval.ms"))
+		if o.electUncleanLeaders() {
+			c.schedules.unclean = now
 		}
 		return o.result(false, nil)
 	}

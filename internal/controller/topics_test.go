@@ -512,9 +512,9 @@ func TestEligibleLeaderReplicas(t *testing.T) {
 		k.must(k.c.RegisterBroker(k.at(), req))
 	}
 	unclean(2)
-	expect(k, "2 stopped uncleanly", "[] [1] -1 [1] 0")
+	expect(k, "2 stopped uncleanly", "[] [1] -1 [1 2] 0")
 	unclean(1)
-	expect(k, "1 too", "[] [] -1 [1] 0")
+	expect(k, "1 too", "[] [] -1 [1 2] 0")
 	k.must(k.heartbeat(1, nil))
 	expect(k, "1 is unfenced", "[1] [] 1 [] 1")
 }

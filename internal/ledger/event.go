@@ -26,6 +26,7 @@ type Kind string
 const (
 	Election        Kind = "election"          // a partition has a new leader or leader epoch, or lost its leader
 	UncleanElection Kind = "unclean-election"  // a replica outside the ISR became leader
+	Recovery        Kind = "recovery"          // a partition without a leader is waiting for a replica
 	ISRChange       Kind = "isr"               // a partition's ISR changed
 	Truncation      Kind = "truncation"        // a replica's log was truncated
 	LogStart        Kind = "log-start"         // a replica's log start offset advanced
@@ -53,7 +54,7 @@ func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security, Throttle, Tier,
+		Security, Throttle, Tier, Recovery,
 	}
 }
 

@@ -50,8 +50,17 @@ type UncleanElectionInfo struct {
 }
 
 func (UncleanElectionInfo) describe(Reason) (Kind, Cost, string) {
-	return UncleanElection, Cost{}, "unclean leader election: records that this replica does not have are lost"
+	return UncleanElection, Cost{}, "unclean leader election: this replica may lack acknowledged records"
 }
+
+// RecoveryInfo describes what a partition without a leader is waiting for.
+type RecoveryInfo struct {
+	LeaderEpoch int32   `detail:"leaderEpoch"`
+	WaitingFor  []int32 `detail:"waitingFor"`
+	Advice      string  `detail:"advice"`
+}
+
+func (RecoveryInfo) describe(Reason) (Kind, Cost, string) { return Recovery, Cost{}, "" }
 
 // ISRInfo describes a committed ISR change.
 type ISRInfo struct {

@@ -6,7 +6,7 @@ import "log/slog"
 // which are prose and can contain text chosen by clients. Codes may be added, never renamed.
 type Reason string
 
-// Reasons of Election, UncleanElection and ISRChange.
+// Reasons of Election, UncleanElection, Recovery and ISRChange.
 const (
 	BrokerStarted     Reason = "broker-started"
 	PartitionCreated  Reason = "partition-created"
@@ -15,6 +15,8 @@ const (
 	LeaderUnavailable Reason = "leader-unavailable"
 	PreferredElection Reason = "preferred-election"
 	NoReplicaInSync   Reason = "no-replica-in-sync"
+	MostCompleteLog   Reason = "most-complete-log"
+	ReplicaAwaited    Reason = "replica-awaited"
 	ISRExpanded       Reason = "isr-expanded"
 	ISRShrunk         Reason = "isr-shrunk"
 	BelowMinISR       Reason = "below-min-isr"
@@ -142,6 +144,8 @@ var descriptions = map[Reason]string{
 	LeaderRestored:    "the partition had no leader",
 	PreferredElection: "the preferred replica was elected",
 	NoReplicaInSync:   "no in-sync replica is available",
+	MostCompleteLog:   "all in-sync replicas had crashed, and this one has the most complete log",
+	ReplicaAwaited:    "partition has no leader until a replica returns",
 	ISRExpanded:       "ISR expanded",
 	ISRShrunk:         "ISR shrunk",
 	BelowMinISR:       "ISR has fewer than min.insync.replicas; writes with acks=all are rejected",
@@ -233,6 +237,7 @@ var descriptions = map[Reason]string{
 // levels has the log level of each reason above info.
 var levels = map[Reason]slog.Level{
 	NoReplicaInSync: slog.LevelWarn, BelowMinISR: slog.LevelWarn, LogRecovered: slog.LevelWarn,
+	ReplicaAwaited:      slog.LevelWarn,
 	ListenerUnreachable: slog.LevelWarn, TooFewReplicas: slog.LevelWarn, VoterReplaced: slog.LevelWarn,
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,

@@ -271,6 +271,10 @@ func (l *Log) setHighWatermark(hw int64) {
 	l.producers.Replicated(hw)
 }
 
+// LoadedHighWatermark returns the checkpointed high watermark with which the log was opened, or -1. It exceeds the
+// recovered log end offset if a crash lost committed records.
+func (l *Log) LoadedHighWatermark() int64 { return l.o.HighWatermark }
+
 // BecomeLeader starts leader epoch e at the log end offset and returns the epoch's start offset. The checkpoint is
 // synced lazily, before the epoch's first batch, so that a mass failover does not cost one sync per partition.
 func (l *Log) BecomeLeader(e int32) (startOffset int64, err error) {

@@ -25,8 +25,8 @@ type Partition struct {
 	ISR              []int32
 	RemovingReplicas []int32
 	AddingReplicas   []int32
-	// ELR lists the eligible leader replicas (KIP-966). LastKnownELR holds the last leader of a partition that became
-	// leaderless.
+	// ELR lists the eligible leader replicas (KIP-966). LastKnownELR lists the replicas that had every committed
+	// record when they stopped but may have lost some since. Without a leader, the last leader is its first entry.
 	ELR            []int32
 	LastKnownELR   []int32
 	Leader         int32

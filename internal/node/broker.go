@@ -104,8 +104,8 @@ func (n *Node) startBroker() error {
 		// At least 1 ms, because zero selects the default.
 		InitialDelay:    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond),
 		TxnMaxTimeout:   n.config.Duration("transaction.max.timeout.ms"),
-		DirectoryFailed: n.directoryFailed,
-		Leader:          n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
+		DirectoryFailed: n.directoryFailed, OnLeaderless: func() { n.broker.ReportLogs() },
+		Leader: n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
 		Fetchers: func(image *metadata.Image) int {
 			return broker.Settings(image, n.config, n.id).Int("num.replica.fetchers")
 		},
@@ -165,7 +165,7 @@ func (n *Node) startBroker() error {
 		ShutdownTimeout:      30 * time.Second,
 		LogDirFailureTimeout: n.config.Duration("log.dir.failure.timeout.ms"),
 		Publish:              n.publish, OnHealthChange: n.setBrokerReadiness, FullDirectories: n.fullDirectories,
-		Logger: n.logger,
+		LeaderlessLogs: n.replicas.LeaderlessLogs, OnCandidates: n.replicas.SetCandidates, Logger: n.logger,
 	})
 	n.startTransactions()
 	n.image.Store(new(n.broker.Image))

@@ -143,6 +143,8 @@ var (
 		"kafka.controller:type=ControllerStats,name=LeaderElectionRateAndTimeMs")
 	metricUnclean = nodeMetrics.Counter("stele_unclean_elections_total", "Unclean elections won by this broker.",
 		"kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
+	metricRecoveryElections = nodeMetrics.Counter("stele_recovery_elections_total",
+		"Elections won by this broker because it had the most complete log after all in-sync replicas crashed.", "")
 	metricTruncated = nodeMetrics.Counter("stele_truncated_offsets_total",
 		"Offsets truncated by followers: above the high watermark (uncommitted), or below it (committed) after an unclean election or disk loss.", "")
 	metricLogEvents = nodeMetrics.Counter("stele_log_events_total",
@@ -323,6 +325,7 @@ func (n *Node) collect(s telemetry.Sink) {
 	s.Value(metricISRChanges, float64(counts.ISRShrinks), "change", "shrink")
 	s.Value(metricISRChanges, float64(counts.ISRExpands), "change", "expand")
 	s.Value(metricUnclean, float64(counts.UncleanElections))
+	s.Value(metricRecoveryElections, float64(counts.RecoveryElections))
 	s.Value(metricTruncated, float64(counts.TruncatedUncommitted), "part", "uncommitted")
 	s.Value(metricTruncated, float64(counts.TruncatedCommitted), "part", "committed")
 	s.Value(metricProduceTimeout, float64(counts.ProduceTimeouts))

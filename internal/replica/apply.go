@@ -19,6 +19,10 @@ type assignment struct {
 	state *metadata.Partition
 }
 
+func compareAssignments(a, b assignment) int {
+	return cmp.Or(cmp.Compare(a.topic.Name, b.topic.Name), cmp.Compare(a.state.ID, b.state.ID))
+}
+
 // Load opens the existing logs and renames those that img does not assign to this broker. Call it once, with the first
 // image, before Apply. If a log cannot be opened, requests for its partition fail with the cause. Load returns an error
 // only if ctx is done or startup must abort (a partition is in two directories).
@@ -123,6 +127,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		m.applyRole(a, now, changes)
 	}
 	changes.done(img.Offset())
+	m.trackLeaderless(img, changed)
 	m.resumeMoves(changed)
 
 	if reconfigure {
@@ -149,9 +154,7 @@ func (m *Manager) changedBy(
 			}
 		}
 	}
-	slices.SortFunc(changed, func(a, b assignment) int {
-		return cmp.Or(cmp.Compare(a.topic.Name, b.topic.Name), cmp.Compare(a.state.ID, b.state.ID))
-	})
+	slices.SortFunc(changed, compareAssignments)
 	return changed
 }
 
@@ -244,7 +247,10 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 		PartitionEpoch: a.state.PartitionEpoch,
 		Replicas:       a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
 	defer p.tierRoleChanged()
-	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l) {
+	if slices.Contains(l.ISR, m.o.BrokerID) {
+		p.checkpointedHW.Store(core.NoOffset)
+	}
+	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l, electedByLog(changes.before, a)) {
 		if !p.awaitsTier(p.Role()) {
 			p.beforeElection = changes.before
 		}
@@ -265,7 +271,7 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 			m.reportLost(p.topicID, p.id)
 		case changed:
 			pos := p.Positions()
-			if l.Recovering && (was.Kind != core.RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
+			if electedUncleanly(changes.before, a) && (was.Kind != core.RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
 				changes.uncleanElection(is, pos)
 			}
 			changes.roleChange(was, is, pos.End, a)
@@ -354,7 +360,7 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 	}
 	if errors.Is(err, core.ErrDirectoryMissing) {
 		if !errors.Is(before, core.ErrDirectoryMissing) {
-			m.o.Logger.Error("failed to open replica: restore its log directory or delete the topic",
+			m.o.Logger.Warn("replica is offline until another replica leads or you restore its log directory",
 				"topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
 		return

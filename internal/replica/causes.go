@@ -38,15 +38,14 @@ func electionCause(before, after *metadata.Image, a assignment) (reason ledger.R
 	if before == nil {
 		return ledger.BrokerStarted, ""
 	}
-	var was *metadata.Partition
-	if t, ok := before.TopicByID(a.topic.ID); ok {
-		was, _ = t.Partition(a.state.ID)
-	}
+	was := previousState(before, a)
 	switch {
 	case was == nil:
 		return ledger.PartitionCreated, ""
 	case was.Leader == a.state.Leader:
 		return ledger.ReplicasChanged, ""
+	case electedByLog(before, a):
+		return ledger.MostCompleteLog, ""
 	case was.Leader == metadata.NoLeader:
 		return ledger.LeaderRestored, ""
 	}

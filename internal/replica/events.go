@@ -23,6 +23,7 @@ type Events struct {
 	fenced    atomic.Int64
 	unknown   atomic.Int64
 	unclean   atomic.Int64
+	recovered atomic.Int64
 	truncated [2]atomic.Int64 // offsets truncated above and below the high watermark
 	logs      [log.EventHeldByFuture + 1]atomic.Int64
 }
@@ -39,6 +40,8 @@ type Counts struct {
 	EpochsFenced, EpochsUnknown int64
 	// UncleanElections counts the unclean elections that made this broker leader.
 	UncleanElections int64
+	// RecoveryElections counts the elections that this broker won because it had the most complete log.
+	RecoveryElections int64
 	// TruncatedUncommitted and TruncatedCommitted count the divergent offsets that local followers truncated above and
 	// below the high watermark, respectively.
 	TruncatedUncommitted, TruncatedCommitted int64
@@ -51,7 +54,8 @@ func (e *Events) Counts() Counts {
 	c := Counts{RoleChanges: map[core.RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
 		ISRShrinks: e.shrinks.Load(), ISRExpands: e.expands.Load(), ProduceTimeouts: e.timedOut.Load(),
 		EpochsFenced: e.fenced.Load(), EpochsUnknown: e.unknown.Load(), UncleanElections: e.unclean.Load(),
-		TruncatedUncommitted: e.truncated[0].Load(), TruncatedCommitted: e.truncated[1].Load()}
+		TruncatedUncommitted: e.truncated[0].Load(), TruncatedCommitted: e.truncated[1].Load(),
+		RecoveryElections: e.recovered.Load()}
 	for k := range e.roles {
 		c.RoleChanges[core.RoleKind(k)] = e.roles[k].Load()
 	}
@@ -133,6 +137,9 @@ func (s *roleChangeLogger) roleChange(was, is *core.Role, end int64, a assignmen
 		entry.Quiet = s.logged > applyLines
 	}
 	if is.Kind == core.RoleLeader { // only the leader knows the start offset of the epoch
+		if entry.Reason == ledger.MostCompleteLog {
+			s.events.recovered.Add(1)
+		}
 		ledger.Record(s.logger, entry)
 	} else {
 		ledger.Log(s.logger, entry)

@@ -96,6 +96,8 @@ type Options struct {
 	DirectoryAssigned func(topic kafka.UUID, partition int32, directory kafka.UUID)
 	// DirectoryFailed is called once for each log directory that fails.
 	DirectoryFailed func(path string, cause error)
+	// OnLeaderless is called when Manager.LeaderlessLogs has new reports.
+	OnLeaderless func()
 }
 
 // Manager hosts this broker's partitions. Apply must be called from one goroutine; other methods are safe for
@@ -127,6 +129,10 @@ type Manager struct {
 	// unopened holds the errors of assigned partitions whose logs failed to open.
 	unopened map[kafka.TopicPartition]error
 
+	leaderlessMu sync.Mutex // a leaf lock; guards the map and its values, whose assignments never change
+	leaderless   map[kafka.TopicIDPartition]*leaderless
+
+	waitLines  quota.LogLimiter
 	isrLines   quota.LogLimiter
 	epochLines quota.LogLimiter
 
@@ -181,6 +187,7 @@ func New(o Options) *Manager {
 		o: o.complete(), closing: make(chan struct{}),
 		byName: map[kafka.TopicPartition]*Partition{}, byID: map[kafka.TopicIDPartition]*Partition{},
 		unopened:   map[kafka.TopicPartition]error{},
+		leaderless: map[kafka.TopicIDPartition]*leaderless{},
 		failedDirs: map[string]bool{}, stopCleaner: func() {},
 	}
 	m.fetchers = newFetchers(m)

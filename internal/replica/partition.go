@@ -38,6 +38,9 @@ type Partition struct {
 	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
 	gone atomic.Pointer[error]     // see Err
 	wait watchList
+	// checkpointedHW is the high watermark in the checkpoint at startup, until the replica is in the ISR again. If it is
+	// beyond the log end offset, the crash lost committed records.
+	checkpointedHW atomic.Int64
 
 	remote  atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
 	elected atomic.Pointer[int32]          // the leader epoch for which awaitsTier holds, or nil
@@ -55,6 +58,7 @@ func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log
 	}
 	p.role.Store(p.state.Role())
 	p.current.Store(l)
+	p.checkpointedHW.Store(l.LoadedHighWatermark())
 	l.SetOnFlushed(p.flushed)
 	return p
 }

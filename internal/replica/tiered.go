@@ -123,8 +123,9 @@ func (p *Partition) tierRole(role *core.Role) tier.Role {
 }
 
 // mustAwaitTier reports whether a new leader may lack uploaded records, and so must read the manifest before its first
-// append. Any other election does not wait for the store. The caller holds Manager.applying.
-func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
+// append. Any other election does not wait for the store. byLog is the result of electedByLog: only the replica that
+// uploaded a segment is sure to have flushed it. The caller holds Manager.applying.
+func (p *Partition) mustAwaitTier(l core.LeaderAndISR, byLog bool) bool {
 	role := p.Role()
 	if p.tiered() == nil || l.LeaderEpoch == 0 || l.LeaderEpoch == p.tierReadIn ||
 		role.Kind == core.RoleLeader && l.LeaderEpoch <= role.LeaderEpoch+1 {
@@ -133,7 +134,7 @@ func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
 	pos := p.Positions()
 	// A replica that has only just been rebuilt lacks the markers of the transactions that are open at its end.
 	lacksMarkers := pos.End == pos.LocalLogStart && pos.LastStable < pos.HighWatermark
-	return l.Recovering || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
+	return l.Recovering || byLog || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
 }
 
 // syncHistory records whether a replica has been in sync since this process opened it. If so, an empty log at a clean

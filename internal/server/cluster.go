@@ -1,11 +1,13 @@
 package server
 
 import (
+	"encoding/json"
 	"math/rand/v2"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -18,7 +20,8 @@ const (
 )
 
 // describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
-// tagged field wire.TagLedger, and the state of tiered storage in wire.TagTier.
+// tagged field wire.TagLedger, the state of tiered storage in wire.TagTier, and why partitions have no leader in
+// wire.TagRecovery.
 func (a *brokerAPI) describeCluster(
 	r *network.Request, req *kmsg.DescribeClusterRequest,
 ) *kmsg.DescribeClusterResponse {
@@ -46,6 +49,18 @@ func (a *brokerAPI) describeCluster(
 			return resp
 		}
 		resp.UnknownTags.Set(wire.TagTier, status)
+	}
+	if topic := string(wire.RecoveryField(&req.UnknownTags)); topic != "" {
+		if kafka.ValidTopicName(topic) != "" {
+			resp.ErrorCode = kerr.InvalidRequest.Code
+			return resp
+		}
+		if !authorizeTopic(r, security.Describe, topic) {
+			resp.ErrorCode = kerr.TopicAuthorizationFailed.Code
+			return resp
+		}
+		status, _ := json.Marshal(a.Replicas.RecoveryStatus(topic)) // cannot fail
+		resp.UnknownTags.Set(wire.TagRecovery, status)
 	}
 	image := a.image()
 	resp.ClusterID = a.ClusterID

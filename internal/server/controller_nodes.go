@@ -5,8 +5,10 @@ import (
 	"errors"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/network"
@@ -34,9 +36,16 @@ func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error
 func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerHeartbeatRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)
+	logs, reportsLogs, err := wire.LogReports(&req.UnknownTags, candidate.MaxReports)
+	if err != nil {
+		return nil, kerr.InvalidRequest
+	}
 	reply, err := do[controller.HeartbeatReply](a, r,
 		func(c *controller.Controller, at controller.At) controller.Result {
 			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, wire.FullDirectories(req))
+			if reportsLogs {
+				c.ReportLogs(req.BrokerID, req.BrokerEpoch, logs)
+			}
 			return c.Heartbeat(at, req)
 		})
 	if err != nil {
@@ -44,6 +53,9 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 	}
 	a.watch.recordContact(r.ConnID, req.BrokerID, req.BrokerEpoch)
 	resp.IsCaughtUp, resp.IsFenced, resp.ShouldShutdown = reply.IsCaughtUp, reply.IsFenced, reply.ShouldShutDown
+	if len(reply.Candidates) > 0 {
+		wire.SetLogReports(&resp.UnknownTags, reply.Candidates)
+	}
 	return resp, nil
 }
 

@@ -37,6 +37,7 @@ var layers = []layer{
 	{"backoff", "", basic | pureLayer},
 	{"quota", "", basic | pureLayer},
 	{"display", "", basic | pureLayer},
+	{"candidate", "", basic | pureLayer},
 	{"vfs", "", offline},
 	{"record", "", pureLayer},
 	{"config", "", pureLayer},

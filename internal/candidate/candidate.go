@@ -1,0 +1,93 @@
+// Package candidate compares the replicas of a leaderless partition (KIP-966's unclean recovery), and explains to an
+// operator what an election is waiting for. Brokers report a [Log], the controller elects [MostComplete], and brokers
+// show [Explain].
+package candidate
+
+import (
+	"slices"
+
+	"github.com/stelelog/stele/internal/kafka"
+)
+
+// State is what is known about a replica's log. The values are sent between nodes and must not change.
+type State int8
+
+// A broker reports one of the first three states. The controller adds the others.
+const (
+	HasLog       State = 0
+	NoLog        State = 1 // its log directory was emptied or removed, or its broker was unregistered
+	Unreadable   State = 2 // its log or log directory has failed, so it may still have records
+	NotReported  State = 3 // its broker is down or still recovering its logs
+	CannotReport State = 4 // its broker is running but sends no reports, like Apache Kafka's
+)
+
+// Log describes one replica. The epoch and the offsets are meaningful only in state HasLog.
+type Log struct {
+	Broker int32
+	State  State
+	// Required is set by the controller if the replica had every committed record when it stopped: it is in the ISR,
+	// the ELR or the last known ELR.
+	Required bool
+	// LastEpoch is the leader epoch of the last record, or -1 if the log is empty.
+	LastEpoch int32
+	EndOffset int64
+	// HighWatermark exceeds EndOffset if a crash lost records below the checkpointed high watermark.
+	HighWatermark int64
+}
+
+// Report is a Log of a partition that has no leader in LeaderEpoch. No log changes during such an epoch, so a report
+// stays true until the leader epoch changes or its broker restarts.
+type Report struct {
+	Partition   kafka.TopicIDPartition
+	LeaderEpoch int32
+	Log
+}
+
+// MaxReports is the limit of reports in one heartbeat. A broker with more sends several heartbeats.
+const MaxReports = 1000
+
+// Unknown reports whether the replica may have records that no report shows.
+func (l Log) Unknown() bool { return l.State != HasLog && l.State != NoLog }
+
+// MostComplete returns the log to elect; ok is false if no replica has reported one. Of equal logs it returns the
+// first. lost is true if a high watermark proves that all required logs lack committed records.
+//
+// The required logs are compared by last epoch, then by end offset. A higher last epoch proves nothing for another
+// replica: it may have led briefly and written records that were never committed, after which the next leader committed
+// records of an older epoch. It wins only if it extends the best required log, or if that log is known to be
+// incomplete.
+func MostComplete(logs []Log) (best Log, lost, ok bool) {
+	best, ok = longest(logs, func(l Log) bool { return l.Required })
+	lost = ok && slices.ContainsFunc(logs, func(l Log) bool {
+		sameHistory := l.Required || l.LastEpoch == best.LastEpoch || min(l.LastEpoch, best.LastEpoch) < 0
+		return l.State == HasLog && sameHistory && l.HighWatermark > best.EndOffset
+	})
+	if !ok || lost {
+		best, ok = longest(logs, func(Log) bool { return true })
+		return best, lost, ok
+	}
+	if longer, found := longest(logs, func(l Log) bool {
+		return l.LastEpoch >= 0 && l.LastEpoch == best.LastEpoch && l.EndOffset > best.EndOffset
+	}); found {
+		best = longer
+	}
+	return best, false, true
+}
+
+// longest returns the selected log with the highest last epoch and end offset. A log that retention has emptied has no
+// epoch, and is compared by its end offset.
+func longest(logs []Log, selected func(Log) bool) (best Log, ok bool) {
+	for _, l := range logs {
+		if l.State != HasLog || !selected(l) {
+			continue
+		}
+		better := l.EndOffset > best.EndOffset
+		if l.LastEpoch != best.LastEpoch && min(l.LastEpoch, best.LastEpoch) >= 0 {
+			better = l.LastEpoch > best.LastEpoch
+		}
+		if !ok || better {
+			best, ok = l, true
+		}
+	}
+	return best, ok
+}

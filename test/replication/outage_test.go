@@ -1,0 +1,76 @@
+package replication
+
+import (
+	"fmt"
+	"os"
+	"testing"
+)
+
+// outageTopics has a topic for each possible leader and for both values of min.insync.replicas, because the order in
+// which the controller removes the brokers decides which of them is the last in the ISR.
+func outageTopics(c *cluster) (topics []string) {
+	for minISR := 1; minISR <= 2; minISR++ {
+		for _, replicas := range [][]int32{{1, 2, 3}, {2, 3, 1}, {3, 1, 2}} {
+			topic := fmt.Sprintf("min%d-leader%d", minISR, replicas[0])
+			c.create(topic, replicas, fmt.Sprint("min.insync.replicas=", minISR))
+			c.mustProduce(replicas[0], topic, -1, topic, 0, 50)
+			topics = append(topics, topic)
+		}
+	}
+	return topics
+}
+
+// After kill -9 of every node, all partitions get a leader without an operator, keep every acknowledged record, and
+// report no loss. This also holds if one broker returns with an empty log directory.
+func TestFullOutageLosesNothing(t *testing.T) {
+	t.Parallel()
+	for name, wipe := range map[string]bool{"all disks intact": false, "one disk emptied": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 3, "broker.session.timeout.ms=3000")
+			topics := outageTopics(c)
+			c.controller.Kill()
+			for _, b := range c.brokers {
+				b.Kill()
+			}
+			if wipe {
+				if err := os.RemoveAll(c.brokers[3].dirs[0]); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c.controller.begin()
+			for _, b := range c.brokers {
+				b.begin()
+			}
+			for _, b := range c.brokers {
+				b.wait()
+			}
+			for _, topic := range topics {
+				s := c.state(topic, func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
+				if base := c.mustProduce(s.leader, topic, -1, topic, 50, 5); base != 50 {
+					t.Errorf("%s: the next record has offset %d, want 50", topic, base)
+				}
+				held := values(t, c.equal(topic, 55, 1, 2, 3))
+				for offset := range int64(55) {
+					if want := fmt.Sprint(topic, offset); held[offset] != want {
+						t.Errorf("%s: offset %d holds %q, want %q", topic, offset, held[offset], want)
+					}
+				}
+			}
+			for id, b := range c.brokers {
+				for _, series := range []string{
+					"stele_unclean_elections_total", `stele_truncated_offsets_total{part="committed"}`,
+				} {
+					if n := b.metric(series); n != "0" {
+						t.Errorf("broker %d: %s is %s", id, series, n)
+					}
+				}
+				for _, text := range []string{"are lost", "delete the topic"} {
+					if lines := b.Lines(text); len(lines) > 0 {
+						t.Errorf("broker %d logged %s", id, lines[0])
+					}
+				}
+			}
+		})
+	}
+}
