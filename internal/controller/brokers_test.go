@@ -3,6 +3,7 @@ package controller
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -156,7 +157,7 @@ func TestM022_heartbeat_states(t *testing.T) {
 	check := func(t *testing.T, k *cluster, r Result, records string, reply HeartbeatReply) {
 		t.Helper()
 		reply.IsCaughtUp = true
-		if kinds(r.Records) != records || r.Reply != reply {
+		if kinds(r.Records) != records || !reflect.DeepEqual(r.Reply, reply) {
 			t.Errorf("got %s %+v, want %s %+v", kinds(r.Records), r.Reply, records, reply)
 		}
 	}

@@ -133,7 +133,7 @@ func (k *cluster) applyAndFormat(r Result) string {
 		fmt.Fprintf(&out, "error   %v\n", r.Err)
 	}
 	if r.Reply != nil {
-		fmt.Fprintf(&out, "reply   %+v\n", r.Reply)
+		fmt.Fprintf(&out, "reply   %s\n", strings.Replace(fmt.Sprintf("%+v", r.Reply), " Candidates:[]", "", 1))
 	}
 	k.apply(r)
 	return out.String()

@@ -35,7 +35,9 @@ func (k *outage) failover() {
 func (k *outage) restart(ids ...int32) {
 	for _, id := range ids {
 		k.incarnation++
-		k.c.BrokerConnectionLost(k.now, id)
+		if k.c.contact(id).lost.IsZero() {
+			k.c.BrokerConnectionLost(k.now, id)
+		}
 		k.must(k.c.RegisterBroker(k.at(), registration(id, k.incarnation)))
 	}
 }
@@ -163,6 +165,7 @@ func TestReplicaThatWasOutOfSyncIsNotRequired(t *testing.T) {
 	for _, returns := range []bool{false, true} {
 		k := newOutage(t)
 		k.fence(3)
+		k.now = k.now.Add(time.Second)
 		k.restart(1, 2)
 		if returns {
 			k.report(3, held(2, 50))
@@ -281,7 +284,7 @@ func TestBrokersThatCannotReport(t *testing.T) {
 	k.expect("2 unclean")
 
 	// A new controller does not know yet that they cannot report.
-	k = newOutage(t, "unclean.leader.election.enable=true")
+	k = newOutage(t, "unclean.leader.election.enable=true", "min.insync.replicas=1")
 	topic, _ := k.c.Image().Topic("t")
 	k.must(k.c.AlterPartition(k.at(), alterRequest(k.cluster, 1, topic.ID, k.partition("t", 0), 1)))
 	k.failover()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/tier"
@@ -319,6 +320,25 @@ func TestUncleanLeaderContinuesAtTheRemoteEnd(t *testing.T) {
 		c.write(2, 80)
 		c.expectEvent(2, "reason=remote-log-continued")
 		c.expectRecords(1, 0, "0-59:e0 60-79:e1")
+	})
+}
+
+// The most complete log after an outage may still lack uploaded records, if the replica that uploaded them is gone.
+func TestLeaderElectedByItsLogContinuesAtTheRemoteEnd(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(1)
+		c.write(1, 30)
+		c.broker(2).paused.Store(true)
+		c.write(1, 70)
+		outage := c.election(metadata.NoLeader, metadata.Recovered).(*metadata.PartitionChangeRecord)
+		outage.ISR, outage.LastKnownELR = []int32{}, []int32{1, 2}
+		c.replay(outage)
+		c.elect(2)
+		settle(time.Second)
+		c.write(2, 80)
+		c.expectEvent(2, "reason=remote-log-continued")
+		c.expectEvent(2, "reason=most-complete-log")
+		c.expectRecords(1, 0, "0-59:e0 60-79:e2")
 	})
 }
 

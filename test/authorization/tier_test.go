@@ -24,6 +24,19 @@ func TestRestoreNeedsAlterOnTheCluster(t *testing.T) {
 	c.expect("bob", "", req, nil)
 }
 
+func TestRecoveryStatusNeedsDescribe(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	c.allow("alice", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeTopic}, "open")
+	for topic, want := range map[string]error{
+		"open": nil, "secret": kerr.TopicAuthorizationFailed, "not a name": kerr.InvalidRequest,
+	} {
+		req := kmsg.NewPtrDescribeClusterRequest()
+		req.UnknownTags.Set(wire.TagRecovery, []byte(topic))
+		c.expect("alice", "", req, want)
+	}
+}
+
 func TestTierStatusNeedsDescribe(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)

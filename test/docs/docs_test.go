@@ -39,6 +39,13 @@ func startNode(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	installClient(t, dir, addr)
+	return dir
+}
+
+// installClient creates dir/bin/stele, which connects to addr.
+func installClient(t *testing.T, dir, addr string) {
+	t.Helper()
 	if err := os.Mkdir(filepath.Join(dir, "bin"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +53,6 @@ func startNode(t *testing.T) string {
 	if err := os.WriteFile(filepath.Join(dir, "bin", "stele"), []byte(wrapper), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	return dir
 }
 
 // Each "$ " line of a console block must succeed and print the lines below it. "..." matches any output.
@@ -54,27 +60,40 @@ func TestDocumentedCommandsPrintTheDocumentedOutput(t *testing.T) {
 	for _, page := range []string{"README.md", "docs/tutorial/getting-started.md"} {
 		t.Run(page, func(t *testing.T) {
 			dir := startNode(t)
-			var steps []string
-			for _, block := range strings.Split(read(t, filepath.Join(root, page)), "```console")[1:] {
-				block, _, _ = strings.Cut(block, "```")
-				steps = append(steps, strings.Split(block, "\n$ ")[1:]...)
-			}
-			if len(steps) == 0 {
-				t.Fatal("the page has no commands")
-			}
-			for _, step := range steps {
-				command, want, _ := strings.Cut(step, "\n")
-				var stderr strings.Builder
-				cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
-				cmd.Dir, cmd.Stderr = dir, &stderr
-				got, err := cmd.Output()
-				pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(want)), `\.\.\.`, ".*")
-				if err != nil || !regexp.MustCompile(`(?s)^\s*`+pattern+`\s*$`).Match(got) {
-					t.Fatalf("$ %s\nerror: %v\n%sgot:\n%s\nwant:\n%s", command, err, &stderr, got, want)
+			for _, step := range consoleSteps(t, read(t, filepath.Join(root, page))) {
+				if err := runConsoleStep(t, dir, step, 0); err != nil {
+					t.Fatal(err)
 				}
 			}
 		})
 	}
+}
+
+// consoleSteps returns each command of the console blocks in text, followed by its output.
+func consoleSteps(t *testing.T, text string) (steps []string) {
+	t.Helper()
+	for _, block := range strings.Split(text, "```console")[1:] {
+		block, _, _ = strings.Cut(block, "```")
+		steps = append(steps, strings.Split(block, "\n$ ")[1:]...)
+	}
+	if len(steps) == 0 {
+		t.Fatal("the text has no commands")
+	}
+	return steps
+}
+
+// runConsoleStep runs a step in dir, with dir/bin in the PATH, and checks its output and exit status.
+func runConsoleStep(t *testing.T, dir, step string, status int) error {
+	command, want, _ := strings.Cut(step, "\n")
+	var stderr strings.Builder
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", `PATH="$PWD/bin:$PATH"; `+command)
+	cmd.Dir, cmd.Stderr = dir, &stderr
+	got, err := cmd.Output()
+	pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(want)), `\.\.\.`, ".*")
+	if cmd.ProcessState.ExitCode() != status || !regexp.MustCompile(`(?s)^\s*`+pattern+`\s*$`).Match(got) {
+		return fmt.Errorf("$ %s\nerror: %v\n%sgot:\n%s\nwant:\n%s", command, err, &stderr, got, want)
+	}
+	return nil
 }
 
 func TestRelativeLinksResolve(t *testing.T) {

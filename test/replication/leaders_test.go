@@ -243,9 +243,9 @@ func TestE068_eligible_leaders(t *testing.T) {
 	c.equal("t", 5, 1, 2, 3)
 }
 
-// E-069: after both eligible replicas are killed, the last known leader is re-elected even with unclean elections
-// disabled, and reports an unclean election.
-func TestE069_the_last_known_leader(t *testing.T) {
+// E-069: after both eligible replicas are killed, their logs are compared. The election does not wait for the replica
+// that was out of sync, and is not unclean.
+func TestE069_the_last_known_eligible_replicas(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
@@ -257,19 +257,22 @@ func TestE069_the_last_known_leader(t *testing.T) {
 	c.brokers[1].Kill()
 	c.brokers[2].start()
 	c.state("t", func(s state) bool {
-		return s.leader == -1 && len(s.isr) == 0 && slices.Equal(s.elr, []int32{1}) && slices.Equal(s.last, []int32{1})
+		return s.leader == -1 && len(s.isr) == 0 && slices.Equal(s.elr, []int32{1}) &&
+			slices.Equal(s.last, []int32{1, 2})
 	})
 	epoch := c.state("t", func(s state) bool { return s.leader == -1 }).epoch
 	c.brokers[1].start()
-	s := c.state("t", func(s state) bool { return s.leader == 1 && slices.Contains(s.isr, 1) })
+	s := c.state("t", func(s state) bool { return s.leader > 0 })
 	if s.epoch <= epoch {
 		t.Errorf("leader epoch %d, was %d", s.epoch, epoch)
 	}
-	if n := c.brokers[1].metric("stele_unclean_elections_total"); n != "1" {
-		t.Errorf("unclean elections: %s", n)
+	leader := c.brokers[s.leader]
+	if unclean, compared := leader.metric("stele_unclean_elections_total"),
+		leader.metric("stele_recovery_elections_total"); unclean != "0" || compared != "1" {
+		t.Errorf("%s unclean elections and %s recovery elections", unclean, compared)
 	}
 	c.brokers[3].start()
-	c.led("t", 1, 1, 2, 3)
+	c.led("t", s.leader, 1, 2, 3)
 	c.equal("t", 5, 1, 2, 3)
 }
 

@@ -112,7 +112,7 @@ func (a *admin) set(ctx context.Context, topic, name, value string) {
 	_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
 }
 
-// giveUpWipedLeaders requests unclean elections for partitions waiting on a replica that lost its disk. Only an
+// giveUpWipedLeaders requests unclean elections for partitions whose in-sync replicas have all lost their disks. Only an
 // operator can recover them.
 func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	req := kmsg.NewPtrElectLeadersRequest()
@@ -121,8 +121,8 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	for _, t := range a.w.decided.names {
 		for _, p := range t.partitions {
 			if p.leader < 0 && len(p.elr) == 0 &&
-				slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), func(id int32) bool {
-					return a.w.decided.directoryGone(p, id) && !a.w.hosts[id-1].lost(true).IsZero()
+				!slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), func(id int32) bool {
+					return !a.w.decided.directoryGone(p, id) || a.w.hosts[id-1].lost(true).IsZero()
 				}) {
 				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
 			}

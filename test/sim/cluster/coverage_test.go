@@ -38,7 +38,7 @@ var rows = []string{
 	"elect: ISR back at min, nobody eligible beside it",
 	"elect: an unclean stop ends eligibility",
 	"elect: nobody eligible any more, last known stays",
-	"elect: the last known leader, recovering",
+	"elect: the most complete log",
 	"elect: unclean by configuration",
 	"elect: another in-sync replica",
 	"move: a copy takes the place of its replica",
@@ -141,8 +141,8 @@ func (c *coverage) decided(was, is *partitionState, leaderSet bool) {
 		c.hit("elect: another in-sync replica")
 	case slices.Contains(was.elr, is.leader):
 		c.hit("elect: an eligible replica is elected")
-	case slices.Contains(was.lastKnown, is.leader):
-		c.hit("elect: the last known leader, recovering")
+	case !is.recovering:
+		c.hit("elect: the most complete log")
 	default:
 		c.hit("elect: unclean by configuration")
 	}

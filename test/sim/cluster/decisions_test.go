@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -25,6 +26,7 @@ type brokerState struct {
 	epoch  int64
 	fenced bool
 	dirs   []kafka.UUID
+	since  time.Time // when this incarnation's registration was replayed
 }
 
 type topicState struct {
@@ -44,7 +46,10 @@ type partitionState struct {
 	adding, removing              []int32
 	leader, leaderEpoch           int32
 	recovering                    bool
-	// uncleanIn are the leader epochs that began with an unclean election.
+	// joined has, for each replica, the start of the incarnation that last joined the ISR.
+	joined map[int32]time.Time
+	// uncleanIn are the leader epochs that began with an unclean election, or with a comparison of logs that had all
+	// lost data.
 	uncleanIn []int32
 	leaders   map[int32]int32 // by leader epoch
 	evidence  []evidence
@@ -133,7 +138,7 @@ func readBatchesUpTo(raw []byte, end int64, each func(*readBatch, int) error) er
 func (d *decisions) take(offset int64, rec metadata.Record) error {
 	switch r := rec.(type) {
 	case *metadata.RegisterBrokerRecord:
-		d.alive[r.BrokerID] = &brokerState{epoch: r.BrokerEpoch, fenced: r.Fenced, dirs: r.LogDirs}
+		d.alive[r.BrokerID] = &brokerState{epoch: r.BrokerEpoch, fenced: r.Fenced, dirs: r.LogDirs, since: time.Now()}
 	case *metadata.UnregisterBrokerRecord:
 		delete(d.alive, r.BrokerID)
 	case *metadata.BrokerRegistrationChangeRecord:
@@ -169,9 +174,11 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 		p := t.partitions[r.PartitionID]
 		if p == nil {
 			p = &partitionState{topic: t, id: r.PartitionID, leaders: map[int32]int32{}, leaderEpoch: -1}
+			p.joined = map[int32]time.Time{}
 			t.partitions[r.PartitionID] = p
 		}
 		p.replicas, p.isr, p.elr, p.lastKnown = r.Replicas, r.ISR, r.EligibleLeaderReplicas, r.LastKnownELR
+		d.noteJoins(p, nil)
 		p.adding, p.removing, p.dirs = r.AddingReplicas, r.RemovingReplicas, r.Directories
 		return d.led(p, r.Leader, r.LeaderEpoch, r.LeaderRecoveryState == 1)
 	case *metadata.PartitionChangeRecord:
@@ -241,6 +248,12 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 			case recovering:
 				d.unclean++
 				p.uncleanIn = append(p.uncleanIn, p.leaderEpoch+1)
+			case len(was.isr) == 0 && len(was.lastKnown) > 0:
+				if !slices.ContainsFunc(slices.Concat(was.elr, was.lastKnown), func(id int32) bool {
+					return !d.w.hosts[id-1].lost(p.topic.kind != nil && p.topic.kind.flush).After(p.joined[id])
+				}) {
+					p.uncleanIn = append(p.uncleanIn, p.leaderEpoch+1)
+				}
 			case len(was.adding) == 0 && len(was.removing) == 0:
 				return fmt.Errorf(
 					"%s: broker %d is elected as if cleanly, and is neither in the ISR %v nor in the ELR %v", p,
@@ -252,6 +265,7 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 		}
 	}
 	p.recovering = recovering
+	d.noteJoins(p, was.isr)
 	d.w.coverage.decided(&was, p, r.Leader != -2)
 	for _, id := range p.elr {
 		if slices.Contains(p.isr, id) {
@@ -259,6 +273,14 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 		}
 	}
 	return nil
+}
+
+func (d *decisions) noteJoins(p *partitionState, oldISR []int32) {
+	for _, id := range p.isr {
+		if !slices.Contains(oldISR, id) {
+			p.joined[id] = d.alive[id].since
+		}
+	}
 }
 
 // directoryGone reports whether a broker has registered without the directory that its replica of p was in.

@@ -349,8 +349,12 @@ func (b *broker) heartbeat(incarnation int) {
 	for _, dir := range b.offline {
 		req.OfflineLogDirs = append(req.OfflineLogDirs, dir)
 	}
+	logs := b.leaderlessLogs()
 	r := &request{w: b.w, what: "a heartbeat", holds: b.fencing(b.epoch),
 		run: func(c *controller.Controller, at controller.At) controller.Result {
+			if b.id != kafkaBroker {
+				c.ReportLogs(req.BrokerID, req.BrokerEpoch, logs)
+			}
 			return c.Heartbeat(at, req)
 		}}
 	r.send(b.id, b.target(), 4500*time.Millisecond, func(a response, ok bool) {

@@ -247,8 +247,7 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 			clean := was.Reassigning() || len(p.Replicas) == 1 || p.Leader == was.Leader ||
 				slices.Contains(was.ISR, p.Leader) || slices.Contains(was.ELR, p.Leader)
 			if p.Leader != metadata.NoLeader && !clean && p.RecoveryState != metadata.Recovering {
-				k.w.fail("%s-%d: %d is elected, which was not in sync (%v) nor eligible (%v), as if nothing could be lost",
-					topic.Name, number, p.Leader, was.ISR, was.ELR)
+				k.electedByLog(after, topic, was, p.Leader)
 			}
 		}
 	}
