@@ -71,17 +71,20 @@ func Explain(partition string, logs []Log) Status {
 	if len(s.WaitingFor) == 0 {
 		s.WaitingFor = append(s.WaitingFor, wiped...)
 	}
-	s.Advice = fmt.Sprintf("Start %s with the original log directories.", brokers(s.WaitingFor))
+	s.Advice = "No replica is known to have been in sync."
+	if len(s.WaitingFor) > 0 {
+		s.Advice = fmt.Sprintf("Start %s with the original log directories.", brokers(s.WaitingFor))
+	}
 	command := "`stele partition elect --unclean " + partition + "`"
 	switch {
 	case complete:
-		s.Advice += fmt.Sprintf(" Otherwise, %s elects broker %d, which was in sync. Records from offset %d on are lost if it had not flushed them before a power loss.",
+		s.Advice += fmt.Sprintf(" To proceed now, %s elects broker %d, which was in sync. After a power failure, it may lack records from offset %d on.",
 			command, best.Broker, best.EndOffset)
 	case found:
-		s.Advice += fmt.Sprintf(" Otherwise, %s elects broker %d, which was not in sync. Any records from offset %d on are then lost.",
+		s.Advice += fmt.Sprintf(" To proceed now, %s elects broker %d, which was not in sync. Any records from offset %d on are then lost.",
 			command, best.Broker, best.EndOffset)
 	case !slices.ContainsFunc(logs, Log.Unknown):
-		s.Advice += fmt.Sprintf(" Otherwise, %s restarts the partition without its local records.", command)
+		s.Advice += fmt.Sprintf(" To proceed now, %s restarts the partition without its local records.", command)
 	default:
 		s.Advice += " No other replica has reported a log."
 	}
@@ -98,7 +101,10 @@ func (s Status) Summary() string {
 }
 
 func brokers(ids []int32) string {
-	if len(ids) == 1 {
+	switch len(ids) {
+	case 0:
+		return "an unclean election"
+	case 1:
 		return "broker " + display.IDs(ids)
 	}
 	return "brokers " + display.IDs(ids)

@@ -145,17 +145,24 @@ func (b *partitionChange) chooseLastKnown(logs []candidate.Log) (leader int32, c
 		return logs[0].Broker, true
 	}
 	required := map[candidate.State]bool{}
+	kafkaBroker := metadata.NoLeader // a required replica that can lead but not report
 	for _, l := range logs {
 		required[l.State] = required[l.State] || l.Required
-		if l.State == candidate.CannotReport && len(b.targetELR) == 0 && slices.Index(b.targetLast, l.Broker) == 0 &&
-			b.mayLead(l.Broker) {
-			return l.Broker, false // the last known leader is a Kafka broker, which Kafka would elect too
+		if l.Required && l.State == candidate.CannotReport && len(b.targetELR) == 0 && b.mayLead(l.Broker) {
+			if slices.Index(b.targetLast, l.Broker) == 0 {
+				return l.Broker, false // the last known leader, which Kafka would elect too
+			}
+			kafkaBroker = l.Broker
 		}
 	}
 	best, lost, _ := candidate.MostComplete(logs)
 	switch {
-	case !required[candidate.HasLog], required[candidate.NotReported], required[candidate.Unreadable],
-		required[candidate.CannotReport] && len(b.targetELR) > 0, !b.mayLead(best.Broker):
+	case required[candidate.NotReported], required[candidate.Unreadable],
+		required[candidate.CannotReport] && len(b.targetELR) > 0:
+		return metadata.NoLeader, true
+	case !required[candidate.HasLog]:
+		return kafkaBroker, false
+	case !b.mayLead(best.Broker):
 		return metadata.NoLeader, true
 	case lost && slices.ContainsFunc(logs, func(l candidate.Log) bool {
 		return l.State == candidate.NotReported && b.o.c.sessionValid(b.o.now, l.Broker)

@@ -283,6 +283,13 @@ func TestBrokersThatCannotReport(t *testing.T) {
 	k.report(2, held(0, 9))
 	k.expect("2 unclean")
 
+	k = newOutage(t)
+	k.crashAll()
+	k.must(k.heartbeat(1, nil))
+	k.report(2, candidate.Log{State: candidate.NoLog})
+	k.report(3, candidate.Log{State: candidate.NoLog})
+	k.expect("1 unclean")
+
 	// A new controller does not know yet that they cannot report.
 	k = newOutage(t, "unclean.leader.election.enable=true", "min.insync.replicas=1")
 	topic, _ := k.c.Image().Topic("t")

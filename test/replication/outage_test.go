@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 	"testing"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // outageTopics has a topic for each possible leader and for both values of min.insync.replicas, because the order in
@@ -20,6 +22,17 @@ func outageTopics(c *cluster) (topics []string) {
 	return topics
 }
 
+// restartEmpty checks that a partition without any log waits for an operator, and requests the election.
+func restartEmpty(c *cluster, topic string) {
+	c.state(topic, func(s state) bool { return s.leader == -1 })
+	req := kmsg.NewPtrElectLeadersRequest()
+	req.ElectionType, req.Topics = 1, []kmsg.ElectLeadersRequestTopic{{Topic: topic, Partitions: []int32{0}}}
+	c.until("the unclean election succeeds", func() (bool, string) {
+		resp, err := do[*kmsg.ElectLeadersResponse](c, 1, req)
+		return err == nil && resp.ErrorCode == 0 && resp.Topics[0].Partitions[0].ErrorCode == 0, fmt.Sprint(resp, err)
+	})
+}
+
 // After kill -9 of every node, all partitions get a leader without an operator, keep every acknowledged record, and
 // report no loss. This also holds if one broker returns with an empty log directory.
 func TestFullOutageLosesNothing(t *testing.T) {
@@ -29,6 +42,8 @@ func TestFullOutageLosesNothing(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 3, "broker.session.timeout.ms=3000")
 			topics := outageTopics(c)
+			c.create("alone", []int32{3})
+			c.mustProduce(3, "alone", -1, "alone", 0, 50)
 			c.controller.Kill()
 			for _, b := range c.brokers {
 				b.Kill()
@@ -65,11 +80,19 @@ func TestFullOutageLosesNothing(t *testing.T) {
 						t.Errorf("broker %d: %s is %s", id, series, n)
 					}
 				}
-				for _, text := range []string{"are lost", "delete the topic"} {
+				for _, text := range []string{"unclean leader election", "truncating below", "delete the topic"} {
 					if lines := b.Lines(text); len(lines) > 0 {
 						t.Errorf("broker %d logged %s", id, lines[0])
 					}
 				}
+			}
+			end := int64(50)
+			if wipe {
+				restartEmpty(c, "alone")
+				end = 0
+			}
+			if base := c.mustProduce(3, "alone", -1, "alone", 0, 1); base != end {
+				t.Errorf("the sole replica continues at offset %d, want %d", base, end)
 			}
 		})
 	}
