@@ -155,7 +155,8 @@ var controllerProbes = []probe{
 		loseISR(c)
 		return c.partitions("t")[0].Leader == 3
 	}},
-	{"unclean.leader.election.interval.ms=100", "", 1, func(c *cluster) bool {
+	// A heartbeat with a log report also triggers the election, so heartbeats must be rare.
+	{"unclean.leader.election.interval.ms=100", "broker.heartbeat.interval.ms=4000", 1, func(c *cluster) bool {
 		loseISR(c)
 		c.alterTopic("unclean.leader.election.enable=true")
 		advance(1)
