@@ -7,7 +7,6 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/kafka"
@@ -95,7 +94,7 @@ func TestLastingWaitIsLoggedOnce(t *testing.T) {
 			if got := strings.Count(n.logs.String(), "waiting for broker 2"); got != want {
 				t.Fatalf("logged %d times, want %d:\n%s", got, want, n.logs)
 			}
-			time.Sleep(announceAfter / 2)
+			settle(announceAfter / 2)
 		}
 	})
 }
