@@ -220,7 +220,9 @@ func (b *partitionChange) stoppedWith(last int32) (ids []int32) {
 }
 
 // stoppedBy reports whether a broker was out of contact at t and has been since. A leader that cannot reach the
-// controller does not learn of a smaller ISR, so it commits nothing without the former members.
+// controller does not learn of a smaller ISR, so it commits nothing without the former members. A follower that is cut
+// off only from the controller can acknowledge records until it is fenced. A former member then loses the comparison,
+// unless all others have lost their logs.
 func (c *Controller) stoppedBy(id int32, t time.Time) bool {
 	k := c.contacts[id]
 	return k == nil || k.offset < 0 || !k.lost.IsZero() && !k.lost.After(t) || t.Sub(k.last) >= c.sessionTimeout()/2
