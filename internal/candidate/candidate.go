@@ -28,7 +28,7 @@ type Log struct {
 	// Required is set by the controller if the replica had every committed record when it stopped: it is in the ISR,
 	// the ELR or the last known ELR.
 	Required bool
-	// LastEpoch is the leader epoch of the last record, or -1 if the log is empty.
+	// LastEpoch is the leader epoch of the last record, or -1 if the log is empty or has lost its epochs.
 	LastEpoch int32
 	EndOffset int64
 	// HighWatermark exceeds EndOffset if a crash lost records below the checkpointed high watermark.

@@ -52,7 +52,7 @@ func TestExplainNamesTheAwaitedBrokersAndTheRisk(t *testing.T) {
 		{[]Log{wiped}, "waiting for broker 3: broker 3 has lost its log", "restarts the partition"},
 		{[]Log{down}, "waiting for broker 3: broker 3 has not reported", "No other replica has reported"},
 		{[]Log{required(1, -1, 7, 7), wiped},
-			"waiting for broker 1: broker 1 has an empty log at offset 7, broker 3 has lost its log", "finished starting"},
+			"waiting for broker 1: broker 1 has end offset 7, broker 3 has lost its log", "finished starting"},
 	} {
 		if s := Explain("t-0", c.logs); s.Summary() != c.summary || !strings.Contains(s.Advice, c.advice) {
 			t.Errorf("%s\n%s", s.Summary(), s.Advice)

@@ -46,7 +46,7 @@ func Explain(partition string, logs []Log) Status {
 			if l.LastEpoch >= 0 {
 				r.Summary = fmt.Sprintf("has end offset %d in leader epoch %d", l.EndOffset, l.LastEpoch)
 			} else if l.EndOffset > 0 {
-				r.Summary += fmt.Sprint(" at offset ", l.EndOffset)
+				r.Summary = fmt.Sprint("has end offset ", l.EndOffset)
 			}
 		}
 		s.Replicas = append(s.Replicas, r)

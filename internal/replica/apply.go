@@ -250,14 +250,19 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	if slices.Contains(l.ISR, m.o.BrokerID) {
 		p.checkpointedHW.Store(core.NoOffset)
 	}
-	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l, electedByLog(changes.before, a)) {
-		if !p.awaitsTier(p.Role()) {
+	p.synced.current = p.synced.current || l.LeaderEpoch == 0 && p.Positions().End == 0
+	// After an outage the most complete log may lack uploaded records too: only their uploader is sure to have flushed.
+	unclean := l.Recovering || l.Leader == m.o.BrokerID && electedByLog(changes.before, a)
+	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l, unclean) {
+		waiting := p.awaitsTier(p.Role())
+		if !waiting {
 			p.beforeElection = changes.before
 		}
+		p.electedUncleanly.Store(unclean || waiting && p.electedUncleanly.Load())
 		p.elected.Store(new(l.LeaderEpoch))
 		l.Leader = -1 // until tierReplica.Lead
 	} else {
-		p.beforeElection = nil
+		p.beforeElection, p.behindTier = nil, false
 	}
 	p.synced.observe(m.o.BrokerID, l)
 	if l.Leader == m.o.BrokerID {
