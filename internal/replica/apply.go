@@ -251,14 +251,12 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 		p.checkpointedHW.Store(core.NoOffset)
 	}
 	p.synced.current = p.synced.current || l.LeaderEpoch == 0 && p.Positions().End == 0
-	// After an outage the most complete log may lack uploaded records too: only their uploader is sure to have flushed.
-	unclean := l.Recovering || l.Leader == m.o.BrokerID && electedByLog(changes.before, a)
-	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l, unclean) {
+	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l) {
 		waiting := p.awaitsTier(p.Role())
 		if !waiting {
 			p.beforeElection = changes.before
 		}
-		p.electedUncleanly.Store(unclean || waiting && p.electedUncleanly.Load())
+		p.electedUncleanly.Store(l.Recovering || waiting && p.electedUncleanly.Load())
 		p.elected.Store(new(l.LeaderEpoch))
 		l.Leader = -1 // until tierReplica.Lead
 	} else {

@@ -124,7 +124,7 @@ func (p *Partition) tierRole(role *core.Role) tier.Role {
 
 // mustAwaitTier reports whether a new leader may lack uploaded records, and so must read the manifest before its first
 // append. Any other election does not wait for the store. The caller holds Manager.applying.
-func (p *Partition) mustAwaitTier(l core.LeaderAndISR, unclean bool) bool {
+func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
 	role := p.Role()
 	if p.behindTier {
 		return true
@@ -140,7 +140,7 @@ func (p *Partition) mustAwaitTier(l core.LeaderAndISR, unclean bool) bool {
 	}
 	// A replica that has only just been rebuilt lacks the markers of the transactions that are open at its end.
 	lacksMarkers := pos.End == pos.LocalLogStart && pos.LastStable < pos.HighWatermark
-	return unclean || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
+	return l.Recovering || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
 }
 
 // syncHistory records whether a replica has been in sync since this process opened it. If so, an empty log at a clean

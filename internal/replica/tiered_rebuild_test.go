@@ -333,12 +333,13 @@ func TestLeaderElectedByItsLogContinuesAtTheRemoteEnd(t *testing.T) {
 		outage := c.election(metadata.NoLeader, metadata.Recovered).(*metadata.PartitionChangeRecord)
 		outage.ISR, outage.LastKnownELR = []int32{}, []int32{1, 2}
 		c.replay(outage)
+		c.restart(2, nil)
 		c.elect(2)
 		settle(time.Second)
 		c.write(2, 80)
 		c.expectEvent(2, "reason=remote-log-continued")
 		c.expectEvent(2, "reason=most-complete-log")
-		c.expectRecords(1, 0, "0-59:e0 60-79:e2")
+		c.expectRecords(1, 0, "0-59:e0 60-79:e3")
 	})
 }
 
