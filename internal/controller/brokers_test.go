@@ -3,6 +3,7 @@ package controller
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -156,7 +157,7 @@ func TestM022_heartbeat_states(t *testing.T) {
 	check := func(t *testing.T, k *cluster, r Result, records string, reply HeartbeatReply) {
 		t.Helper()
 		reply.IsCaughtUp = true
-		if kinds(r.Records) != records || r.Reply != reply {
+		if kinds(r.Records) != records || !reflect.DeepEqual(r.Reply, reply) {
 			t.Errorf("got %s %+v, want %s %+v", kinds(r.Records), r.Reply, records, reply)
 		}
 	}
@@ -612,7 +613,7 @@ func TestM031_cordoned_broker(t *testing.T) {
 func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 	t.Parallel()
 	p := &metadata.Partition{Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: metadata.NoLeader, LeaderEpoch: 3}
-	b := newPartitionChange(kafka.UUID{1}, p)
+	b := newPartitionChange(newCluster(t).c.begin(At{}), kafka.UUID{1}, p)
 	b.level, b.elr, b.minISR, b.mayLead = metadata.LevelLatest, true, 1, func(int32) bool { return false }
 	b.isr, b.unclean = []int32{}, []int32{1}
 	rec := b.build()
