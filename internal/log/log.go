@@ -127,6 +127,7 @@ type Log struct {
 	logStart, leo, hw int64
 	remote            bool  // the directory has remoteMarker, or remotePresumed is set
 	remotePresumed    bool  // see View.PresumesRemote
+	epochsUnverified  bool  // see View.EpochsVerified
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
 	epochsStale       bool // epochs differs from the checkpoint file
@@ -233,7 +234,7 @@ func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active, remote: l.remote, presumed: l.remotePresumed,
+		active: l.active, remote: l.remote, presumed: l.remotePresumed, unverified: l.epochsUnverified,
 		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
 	}
 	if l.heldFrom >= 0 {

@@ -607,7 +607,7 @@ func (d *loader) decideBounds() error {
 		l.remote, l.remotePresumed = true, true
 	}
 	if l.logStart = l.loadStart; l.remote {
-		l.logStart = max(l.o.LogStart, 0)
+		l.logStart, l.epochsUnverified = max(l.o.LogStart, 0), true
 	}
 	l.hw = min(max(l.o.HighWatermark, l.loadStart), l.leo)
 	l.hwPeak = l.hw

@@ -53,6 +53,10 @@ func (v *View) UsesRemote() bool { return v.remote }
 // tiered. The log starts at the lower offset; a leader calls DropRemote if the remote log lacks those records.
 func (v *View) PresumesRemote() bool { return v.presumed }
 
+// EpochsVerified reports that a log with remote records has lost none of their leader epochs. Its first epoch may still
+// start above the log start offset, if it was copied from a compacted log. After Open, only AdoptRemote can tell.
+func (v *View) EpochsVerified() bool { return v.remote && !v.unverified }
+
 // setRemote durably creates or removes remoteMarker. The caller holds mu.
 func (l *Log) setRemote(remote bool) (err error) {
 	switch {
@@ -168,12 +172,15 @@ func (l *Log) AdoptRemote(r Remote) error {
 		for _, e := range l.epochs.Entries() {
 			merged, _, _ = merged.Assign(e.Epoch, e.StartOffset) // entries are never negative
 		}
-		l.epochs, l.epochsStale = merged, true
+		restored := !merged.Equal(l.epochs)
+		l.epochs, l.epochsStale, l.epochsUnverified = merged, l.epochsStale || restored, false
 		l.publish()
-		l.event(Event{Kind: EventRebuilt, From: l.logStart, To: first.StartOffset,
-			Cause: epoch.CheckpointName + ": epochs of remote records restored from the manifest"})
-		if err := l.persistEpochs(); err != nil {
-			return l.diskError("write "+epoch.CheckpointName, err)
+		if restored {
+			l.event(Event{Kind: EventRebuilt, From: l.logStart, To: first.StartOffset,
+				Cause: epoch.CheckpointName + ": epochs of remote records restored from the manifest"})
+			if err := l.persistEpochs(); err != nil {
+				return l.diskError("write "+epoch.CheckpointName, err)
+			}
 		}
 	}
 	if r.Start > l.logStart {

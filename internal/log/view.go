@@ -34,11 +34,12 @@ type View struct {
 	list   *segmentList
 	active segmentState
 	// firstBase is the first segment's base offset. It is also set for a closed log, whose view has no segments.
-	firstBase int64
-	closed    bool
-	remote    bool
-	presumed  bool
-	refs      atomic.Int64
+	firstBase  int64
+	closed     bool
+	remote     bool
+	presumed   bool
+	unverified bool
+	refs       atomic.Int64
 }
 
 // acquire adds a reference. It returns false if the view was replaced and fully released, and the caller must reload.

@@ -120,7 +120,7 @@ func (p *Partition) roleAndView() (*core.Role, *log.View) {
 func positionsOf(v *log.View) core.Positions {
 	return core.Positions{
 		LogStart: v.LogStartOffset, LocalLogStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark,
-		LastStable: v.LastStableOffset, End: v.EndOffset, AckEnd: v.AckEnd,
+		LastStable: v.LastStableOffset, End: v.EndOffset, AckEnd: v.AckEnd, EpochsVerified: v.EpochsVerified(),
 	}
 }
 

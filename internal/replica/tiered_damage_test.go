@@ -235,3 +235,80 @@ func TestMarkersAreCompletedAfterACrashBetweenThem(t *testing.T) {
 		}
 	})
 }
+
+// A system call on a hung mount ignores cancellation. The follower's read of the manifest begins before the election.
+func TestHungMountDoesNotBlockARestartedLeader(t *testing.T) {
+	for _, op := range []string{"get", "putIf"} {
+		t.Run(op, func(t *testing.T) {
+			withTiers(t, 1, func(t *testing.T, c *tiers) {
+				c.write(1, 30)
+				c.storeDown()
+				c.write(1, 50)
+				mounted := make(chan struct{})
+				defer close(mounted)
+				c.setFault(func(r storeRequest, do func() error) error {
+					if r.op == op && r.name == "manifest" {
+						<-mounted
+					}
+					return do()
+				})
+				c.restart(1, nil)
+				settle(5 * time.Second)
+				c.elect(1)
+				settle(3 * time.Second)
+				c.write(1, 60)
+			})
+		})
+	}
+}
+
+func TestSuspendedLeaderWaitsForASlowStore(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.rollBack(false)
+		c.setFault(func(r storeRequest, do func() error) error {
+			select {
+			case <-time.After(3 * time.Second):
+				return do()
+			case <-r.ctx.Done():
+				return r.ctx.Err()
+			}
+		})
+		c.elect(1)
+		settle(5 * time.Minute)
+		c.expectLog(1, 0, 90, 90)
+	})
+}
+
+// A replica that copied a compacted log has no leader epoch below its first batch. Those epochs are not lost.
+func TestFormerlyCompactedLogHasAllItsEpochs(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.broker(2).paused.Store(true)
+		c.elect(-1)
+		c.must(c.broker(1).partition("t").log().TruncateTo(0, "a new replica has no epochs"))
+		batch := record.Batch(tenRecords(c.base, record.BuilderOptions{}))
+		batch.SetBaseOffset(50)
+		batch.SetPartitionLeaderEpoch(1)
+		_, err := c.broker(1).partition("t").log().AppendAsFollower(batch, 1)
+		c.must(err)
+		c.elect(1)
+		settle(time.Second)
+		c.write(1, 100)
+		for range 2 {
+			query := []EpochQuery{{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 0}}
+			if end := c.broker(1).m.OffsetForLeaderEpoch(query)[0]; end.Err != nil || end.Offset != 50 {
+				t.Errorf("OffsetForLeaderEpoch(0) = %+v", end)
+			}
+			c.restart(1, nil)
+			c.elect(1)
+			settle(5 * time.Second)
+		}
+		c.catchUp(2)
+		c.expectRecords(2, 50, "50-59:e1 60-99:e2")
+		settle(time.Minute)
+		for id := int32(1); id <= 2; id++ {
+			if strings.Contains(c.broker(id).logs.String(), "restored from the manifest") {
+				t.Errorf("broker %d restored epochs that it never lost", id)
+			}
+		}
+	})
+}

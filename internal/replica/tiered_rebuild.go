@@ -47,7 +47,7 @@ func (p *Partition) remoteState(
 		return nil, err
 	case from.Offset <= max(q.FetchOffset, earliest.Offset):
 		return nil, errNothingRemote
-	case from.Epoch == core.NoEpoch || earliest.Epoch == core.NoEpoch:
+	case from.Epoch == core.NoEpoch || earliest.Epoch == core.NoEpoch && !knowsAllEpochs(ctx, source, q):
 		return nil, errEpochUnknown
 	}
 	state, err := remote.StateFrom(ctx, from.Offset)
@@ -70,6 +70,13 @@ func (p *Partition) remoteState(
 	}
 	r.Start, r.Epochs = earliest.Offset, r.Epochs.TruncateFromStart(earliest.Offset)
 	return state, nil
+}
+
+// knowsAllEpochs reports whether a source has lost no leader epochs, in which case it knows where epoch 0 ends. A copy
+// of a compacted log has no epoch at its log start offset either.
+func knowsAllEpochs(ctx context.Context, source Leader, q FollowQuery) bool {
+	end, err := source.EndOffset(ctx, q, 0)
+	return err == nil && end.Offset != core.NoOffset
 }
 
 // startAfter replaces the content of l with the remote records of state.

@@ -99,11 +99,10 @@ func (w *worker) commit(next *Manifest) error {
 	if err := w.m.writable(w.ctx); err != nil {
 		return err
 	}
-	if err := w.m.requests.acquire(w.ctx); err != nil {
-		return err
-	}
-	defer w.m.requests.release()
-	version, err := w.m.bucket.Write(w.ctx, w.m.bucket.Key(w.id, manifestName), next, w.version)
+	ctx, key, expected := w.ctx, w.m.bucket.Key(w.id, manifestName), w.version
+	version, err := manifestRequest(ctx, w.m, func() (Version, error) {
+		return w.m.bucket.Write(ctx, key, next, expected)
+	})
 	if err != nil {
 		return err
 	}

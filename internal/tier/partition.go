@@ -200,7 +200,9 @@ func (w *worker) round(ctx context.Context) error {
 		w.owned = nil
 	}
 	if role.Duty == Elected && w.role.Duty != Elected {
-		w.electedAt, w.incomplete = time.Now(), false
+		// Only Replica.Suspend ends a leadership within its epoch.
+		suspended := w.role.Duty == Leading && w.role.LeaderEpoch == role.LeaderEpoch
+		w.electedAt, w.incomplete = time.Now(), suspended
 	}
 	w.unclean = role.Unclean || w.unclean && role.Duty != Following
 	w.ctx, w.role, w.enabled = ctx, role, enabled
@@ -318,11 +320,42 @@ func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 }
 
 func (m *Manager) readManifest(ctx context.Context, id kafka.TopicIDPartition) (*Manifest, Version, error) {
-	if err := m.requests.acquire(ctx); err != nil {
-		return nil, Absent, err
+	type result struct {
+		manifest *Manifest
+		version  Version
 	}
-	defer m.requests.release()
-	return m.bucket.Manifest(ctx, id)
+	r, err := manifestRequest(ctx, m, func() (r result, err error) {
+		r.manifest, r.version, err = m.bucket.Manifest(ctx, id)
+		return r, err
+	})
+	return r.manifest, r.version, err
+}
+
+// manifestRequest runs f in a request slot, and waits for it until ctx is done. A system call on a hung mount ignores
+// ctx, and must not keep an elected replica from leading. The slots bound the number of abandoned calls.
+func manifestRequest[T any](ctx context.Context, m *Manager, f func() (T, error)) (none T, _ error) {
+	if m.requests.acquire(ctx) == nil {
+		var value T
+		done := make(chan error, 1)
+		if !m.spawn(func() {
+			defer m.requests.release()
+			var err error
+			value, err = f()
+			done <- err
+		}) {
+			m.requests.release()
+			return none, m.ctx.Err()
+		}
+		select {
+		case err := <-done:
+			return value, err
+		case <-ctx.Done():
+		}
+	}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return none, errTimeout
+	}
+	return none, ctx.Err()
 }
 
 // event returns an event about the partition, without a reason.

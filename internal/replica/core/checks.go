@@ -154,6 +154,9 @@ func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error
 // EpochLost reports whether the end of leader epoch e may lie among remote records that epochs does not cover, as after
 // the loss of the epoch checkpoint. epochs.EndOffsetFor would then return a guess (KAFKA-20770).
 func EpochLost(e int32, pos Positions, epochs epoch.Cache) bool {
+	if pos.EpochsVerified {
+		return false
+	}
 	first, ok := epochs.Earliest()
 	return pos.LogStart < pos.LocalLogStart && (!ok || first.StartOffset > pos.LogStart && e < first.Epoch)
 }

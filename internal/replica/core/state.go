@@ -77,6 +77,8 @@ type Positions struct {
 	// AckEnd is the offset up to which records may be acknowledged: End, unless a flush required by flush.messages is
 	// pending.
 	AckEnd int64
+	// EpochsVerified is set if the leader epochs of the remote records are known to be complete; see EpochLost.
+	EpochsVerified bool
 }
 
 // Progress is the leader's view of one follower.
