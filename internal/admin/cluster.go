@@ -39,6 +39,7 @@ type QuorumMember struct {
 	LogEndOffset int64  `json:"logEndOffset"`
 	Lag          int64  `json:"lag"`
 	LastFetch    string `json:"lastFetch,omitempty"`
+	lastFetch    int64  // in milliseconds
 }
 
 // Cluster is an overview of brokers, quorum, partitions, disks and features. Unknown numbers are -1.
@@ -245,6 +246,7 @@ func (v *Cluster) addQuorum(role string, r kmsg.DescribeQuorumResponseTopicParti
 		member.Lag = max(v.HighWatermark-r.LogEndOffset, 0)
 	}
 	if r.LastFetchTimestamp >= 0 {
+		member.lastFetch = r.LastFetchTimestamp
 		member.LastFetch = time.UnixMilli(r.LastFetchTimestamp).Format(time.RFC3339)
 	}
 	v.Quorum = append(v.Quorum, member)

@@ -42,9 +42,11 @@ type Options struct {
 	MetadataDirID [16]byte   // directory ID sent in metadata fetches
 	// PreviousBrokerEpoch is the epoch in the clean shutdown files, or -1 (KIP-966).
 	PreviousBrokerEpoch int64
-	Controllers         []Controller // voters or bootstrap servers
-	ControllerDialer    wire.Dialer  // for the controller listener
-	BrokerDialer        wire.Dialer  // for the inter-broker listener
+	// MinQuorumEpoch is the lowest quorum epoch whose controllers the broker follows.
+	MinQuorumEpoch   int32
+	Controllers      []Controller // voters or bootstrap servers
+	ControllerDialer wire.Dialer  // for the controller listener
+	BrokerDialer     wire.Dialer  // for the inter-broker listener
 
 	HeartbeatInterval    time.Duration // broker.heartbeat.interval.ms
 	RegistrationTimeout  time.Duration // initial.broker.registration.timeout.ms
@@ -163,6 +165,8 @@ func (b *Broker) Ready(ctx context.Context) error {
 			reason = *rejected
 		} else if b.observer.otherCluster.Load() {
 			reason = "the controllers have another cluster.id than " + b.opts.ClusterID
+		} else if b.observer.replacedQuorum.Load() {
+			reason = "the controllers belong to a quorum that `stele quorum recover` has replaced"
 		}
 		return fmt.Errorf("broker %d could not register within %s: %s: check controller.quorum.voters and that a controller runs there",
 			b.opts.NodeID, b.opts.RegistrationTimeout, reason)

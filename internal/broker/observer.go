@@ -46,6 +46,8 @@ type observer struct {
 	conn         *wire.Conn
 	lastTried    int         // index of the configured controller that was tried last
 	otherCluster atomic.Bool // a controller has rejected this broker's cluster id
+	// replacedQuorum is set once a leader below Options.MinQuorumEpoch has responded.
+	replacedQuorum atomic.Bool
 }
 
 // knownLeader is an immutable record of the quorum leader and its address.
@@ -67,6 +69,7 @@ func newObserver(
 			o.addrs[c.ID] = c.Addr
 		}
 	}
+	o.state.leader.epoch = opts.MinQuorumEpoch
 	o.lastTried = int(opts.NodeID) // brokers start at different controllers
 	o.current.Store(new(time.Now()))
 	o.leads.Store(&knownLeader{leader: leader{id: noLeader, epoch: -1}, superseded: make(chan struct{})})
@@ -232,6 +235,10 @@ func (o *observer) advance(highWatermark int64) error {
 }
 
 func (o *observer) learn(id, epoch int32) error {
+	if id != noLeader && epoch < o.opts.MinQuorumEpoch && !o.replacedQuorum.Swap(true) {
+		o.logger.Error("ignoring a controller of a replaced quorum; stop it and run `stele quorum reset` there",
+			"address", o.connAddr, "quorumEpoch", epoch, "minQuorumEpoch", o.opts.MinQuorumEpoch)
+	}
 	if err := o.state.learn(leader{id: id, epoch: epoch}); err != nil {
 		return err
 	}

@@ -99,19 +99,7 @@ func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producer.Table)
 	if err != nil {
 		return err
 	}
-	start := int64(0)
-	if data, err := vfs.ReadFile(fsys, filepath.Join(dir, indexName(base))); err == nil {
-		if entries, err := index.ParseOffsetIndex(data, size); err == nil {
-			for _, e := range entries {
-				if base+int64(e.RelativeOffset) < from {
-					start = int64(e.Position)
-				}
-			}
-		}
-	}
-	if start > 0 && !wholeBatchAt(f, start, size) {
-		start = 0
-	}
+	start := positionBelow(fsys, f, dir, base, from, size)
 	r := newHeaderReader(f, size)
 	defer r.close()
 	for pos := start; ; {
@@ -133,6 +121,24 @@ func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producer.Table)
 		}
 		pos += length
 	}
+}
+
+// positionBelow returns the last indexed position below offset in the segment f, or 0 if the index is unusable.
+func positionBelow(fsys vfs.FS, f vfs.File, dir string, base, offset, size int64) int64 {
+	start := int64(0)
+	if data, err := vfs.ReadFile(fsys, filepath.Join(dir, indexName(base))); err == nil {
+		if entries, err := index.ParseOffsetIndex(data, size); err == nil {
+			for _, e := range entries {
+				if base+int64(e.RelativeOffset) < offset {
+					start = int64(e.Position)
+				}
+			}
+		}
+	}
+	if start > 0 && !wholeBatchAt(f, start, size) {
+		return 0
+	}
+	return start
 }
 
 // wholeBatchAt reports whether a valid batch starts at pos.

@@ -68,6 +68,9 @@ func (n *Node) startBroker() error {
 	if err != nil {
 		return err
 	}
+	if err := n.readMinQuorumEpoch(); err != nil {
+		return err
+	}
 	paths := map[kafka.UUID]string{}
 	var ids [][16]byte
 	for _, path := range n.dirs.Online() {
@@ -157,8 +160,8 @@ func (n *Node) startBroker() error {
 		NodeID: n.id, ClusterID: n.plan.ClusterID, IncarnationID: n.incarnation, Rack: n.config.String("broker.rack"),
 		Advertised: n.advertised(),
 		Features:   brokerFeatures(), LogDirIDs: ids, MetadataDirID: n.plan.IDs[n.plan.MetadataDir],
-		PreviousBrokerEpoch: previous,
-		Controllers:         controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
+		PreviousBrokerEpoch: previous, MinQuorumEpoch: n.minQuorumEpoch,
+		Controllers: controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
 		HeartbeatInterval:    n.config.Duration("broker.heartbeat.interval.ms"),
 		RegistrationTimeout:  n.config.Duration("initial.broker.registration.timeout.ms"),
 		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),
@@ -255,6 +258,9 @@ func (n *Node) setBrokerReadiness(trouble string) {
 
 // publish applies a metadata image to the replicas and then to the coordinators. The first image also loads the logs.
 func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
+	if err := n.checkGeneration(image, delta); err != nil {
+		return err
+	}
 	n.acls.broker.Store(image) // first, so that a revoked permission does not wait for disk IO
 	if delta == nil && n.broker.Image().Offset() < 0 {
 		n.readiness.Explain(readyStarted, func() string { return n.dirs.LoadProgress().String() })

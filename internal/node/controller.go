@@ -257,6 +257,9 @@ func (n *Node) startQuorum(ctx context.Context) error {
 	if err := n.peers.CheckNoTwin(ctx, host.Status()); err != nil {
 		return errors.Join(err, host.Close())
 	}
+	if err := n.peers.CheckNotSuperseded(ctx, host.Status()); err != nil {
+		return errors.Join(err, host.Close())
+	}
 	voters := host.Status().Voters
 	alone := len(voters) == 1 && voters[0].VoterID == n.id
 	if alone && host.Status().LeaderEpoch == 0 {

@@ -365,3 +365,34 @@ func (p *directoryPlan) write(fsys vfs.FS, dir string, version int) error {
 	}
 	return nil
 }
+
+// lockDirectories locks existing directories without opening their logs. unlock removes the lock files that had to be
+// created, and may be called more than once.
+func lockDirectories(fsys vfs.FS, dirs []string) (unlock func(), err error) {
+	var held []func()
+	unlock = func() {
+		for _, f := range held {
+			f()
+		}
+		held = nil
+	}
+	for _, dir := range dirs {
+		name := filepath.Join(dir, log.LockName)
+		_, missing := fsys.Stat(name)
+		lock, err := fsys.Lock(name)
+		if err != nil {
+			unlock()
+			if errors.Is(err, vfs.ErrLocked) {
+				return nil, fmt.Errorf("log directory %s is in use: %w", dir, err)
+			}
+			return nil, err
+		}
+		held = append(held, func() {
+			if errors.Is(missing, fs.ErrNotExist) {
+				_ = fsys.Remove(name)
+			}
+			lock.Close()
+		})
+	}
+	return unlock, nil
+}

@@ -80,6 +80,8 @@ type Node struct {
 
 	joined        chan struct{} // closed when the node first becomes a voter; immediately on a broker-only node
 	repairsLogged []string      // by warnOfTooFewReplicas
+	// minQuorumEpoch is the content of minQuorumEpochName. Once the broker runs, only publish uses it.
+	minQuorumEpoch int32
 }
 
 // Start binds the listeners, opens or formats the directories, and starts the configured roles. Errors in ports,
@@ -382,6 +384,7 @@ func (n *Node) Stop() {
 			n.logger.Warn("controlled shutdown failed; stopping anyway", "cause", err)
 		}
 	}
+	n.saveMetadata()
 	n.Kill()
 }
 

@@ -161,34 +161,10 @@ func (t *takeover) checkNotTiered(img *metadata.Image, topic string) {
 	}
 }
 
-// lock locks all directories. release removes the lock files that it had to create.
-func (t *takeover) lock() error {
-	var held []func()
-	t.unlock = func() {
-		for _, f := range held {
-			f()
-		}
-		held = nil
-	}
-	for _, dir := range t.dirs {
-		name := filepath.Join(dir, log.LockName)
-		_, missing := t.fs.Stat(name)
-		lock, err := t.fs.Lock(name)
-		if err != nil {
-			t.unlock()
-			if errors.Is(err, vfs.ErrLocked) {
-				return fmt.Errorf("log directory %s is in use: %w", dir, err)
-			}
-			return err
-		}
-		held = append(held, func() {
-			if errors.Is(missing, fs.ErrNotExist) {
-				_ = t.fs.Remove(name)
-			}
-			lock.Close()
-		})
-	}
-	return nil
+// lock locks all directories until release.
+func (t *takeover) lock() (err error) {
+	t.unlock, err = lockDirectories(t.fs, t.dirs)
+	return err
 }
 
 func (t *takeover) release() {

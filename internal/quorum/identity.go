@@ -63,7 +63,8 @@ type ForeignDiskError struct {
 }
 
 func (e *ForeignDiskError) Error() string {
-	return fmt.Sprintf("quorum state in %s belongs to %s, this is %s", e.Dir, e.Got, e.Want)
+	return fmt.Sprintf("quorum state in %s belongs to %s, this is %s; if `stele quorum recover` or `stele quorum reset` "+
+		"was interrupted, run it again", e.Dir, e.Got, e.Want)
 }
 
 // ForeignVoterError means that a peer belongs to another cluster or is not a voter. If its node ID is Known, Registered

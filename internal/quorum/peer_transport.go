@@ -330,6 +330,9 @@ func (m *PeerTransport) Serve(ctx context.Context, req *wire.QuorumPeerRequest) 
 		NewestVersion: req.MaxVersion(), ClusterID: id.ClusterID, NodeID: id.NodeID, DirectoryID: id.DirectoryID,
 		Voters: s.Voters, Formed: s.Formed, Self: s.Self,
 	}
+	if m.host != nil {
+		resp.LeaderEpoch = m.host.Status().LeaderEpoch
+	}
 	if err != nil {
 		text := err.Error()
 		resp.ErrorCode, resp.ErrorMessage = m.o.ErrorCode(err), &text
@@ -563,6 +566,9 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	found := Identity{ClusterID: peer.ClusterID, NodeID: peer.NodeID, DirectoryID: peer.DirectoryID}
 	st := Statement{Voters: peer.Voters, Formed: peer.Formed, Self: peer.Self}
 	if peer.DirectoryID != voter.VoterDirectoryID {
+		if superseded := m.checkNotSuperseded(host.Status(), addr, peer); superseded != nil {
+			return errors.Join(superseded, host.post(func() error { return superseded })) // stops the host
+		}
 		if err := host.otherDirectory(ctx, voter, found, st); err != nil {
 			return err
 		}

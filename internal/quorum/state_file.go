@@ -225,12 +225,8 @@ func readState(fsys vfs.FS, dir string, self Identity) (state, error) {
 // StoredDirectoryID returns the directory ID in the quorum state, if readable. It lets a voter keep its identity when
 // only the ID in meta.properties is lost.
 func StoredDirectoryID(fsys vfs.FS, dir string) (id kafka.UUID, ok bool) {
-	data, err := vfs.ReadFile(fsys, filepath.Join(partitionDir(dir), stateFileName))
-	if err != nil {
-		return id, false
-	}
-	s, err := decodeState(data)
-	return s.self.DirectoryID, err == nil
+	s, ok := storedState(fsys, dir)
+	return s.self.DirectoryID, ok
 }
 
 func writeState(fsys vfs.FS, dir string, s *state) error {

@@ -36,11 +36,7 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	if err != nil {
 		return err
 	}
-	var head []metadata.ControlRecord
-	if k.KRaftVersion > 0 {
-		head = append(head, &metadata.KRaftVersion{KRaftVersion: k.KRaftVersion},
-			&metadata.Voters{Voters: []Voter{voter}})
-	}
+	head := soleVoterHead(k.KRaftVersion, voter)
 	if err := writeSnapshot(fsys, k.Dir, pos.snapshotID(), pos.Timestamp, slices.Values(values), head...); err != nil {
 		return err
 	}
@@ -48,4 +44,14 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	st := initialState(self, []Voter{voter})
 	st.term, st.base, st.snapshot = uint64(k.QuorumEpoch), pos, pos
 	return writeState(fsys, k.Dir, &st)
+}
+
+// soleVoterHead returns the control records of a snapshot that starts a quorum of one voter.
+func soleVoterHead(kraftVersion int16, voter Voter) []metadata.ControlRecord {
+	if kraftVersion == 0 {
+		return nil
+	}
+	return []metadata.ControlRecord{
+		&metadata.KRaftVersion{KRaftVersion: kraftVersion}, &metadata.Voters{Voters: []Voter{voter}},
+	}
 }

@@ -113,37 +113,43 @@ func (t *topicCreation) forward(
 	return resp, resp.ReadFrom(body)
 }
 
-// internal creates an internal topic with its required settings. With topic defaults, retention would delete committed
-// offsets.
+// internal creates an internal topic.
 func (t *topicCreation) internal(name string) {
-	topic := kmsg.NewCreateTopicsRequestTopic()
-	topic.Topic = name
+	replicas := broker.InternalReplicationFactor(t.broker.Image(), t.config, name)
+	if topic, ok := InternalTopic(t.config, name, replicas); ok {
+		t.start([]kmsg.CreateTopicsRequestTopic{topic}, t.broker.CreateInternalTopic)
+	}
+}
+
+// InternalTopic returns an internal topic with its required settings, or false if the broker does not create it. With
+// topic defaults, retention would delete committed offsets.
+func InternalTopic(c *config.Broker, name string, replicas int) (topic kmsg.CreateTopicsRequestTopic, ok bool) {
+	topic = kmsg.NewCreateTopicsRequestTopic()
+	topic.Topic, topic.ReplicationFactor = name, int16(replicas)
 	set := func(name, value string) {
-		c := kmsg.NewCreateTopicsRequestTopicConfig()
-		c.Name, c.Value = name, &value
-		topic.Configs = append(topic.Configs, c)
+		setting := kmsg.NewCreateTopicsRequestTopicConfig()
+		setting.Name, setting.Value = name, &value
+		topic.Configs = append(topic.Configs, setting)
 	}
 	switch name {
 	case kafka.GroupTopic:
-		topic.NumPartitions = int32(t.config.Int("offsets.topic.num.partitions"))
-		topic.ReplicationFactor = t.internalFactor(name)
+		topic.NumPartitions = int32(c.Int("offsets.topic.num.partitions"))
 		set("cleanup.policy", "compact")
 		set("compression.type", "producer")
-		set("segment.bytes", t.config.String("offsets.topic.segment.bytes"))
+		set("segment.bytes", c.String("offsets.topic.segment.bytes"))
 	case kafka.TransactionTopic:
-		topic.NumPartitions = int32(t.config.Int("transaction.state.log.num.partitions"))
-		topic.ReplicationFactor = t.internalFactor(name)
+		topic.NumPartitions = int32(c.Int("transaction.state.log.num.partitions"))
 		set("cleanup.policy", "compact")
 		set("compression.type", "uncompressed")
 		set("unclean.leader.election.enable", "false")
-		set("min.insync.replicas", fmt.Sprint(config.TransactionMinISR(t.config, int(topic.ReplicationFactor))))
-		set("segment.bytes", t.config.String("transaction.state.log.segment.bytes"))
+		set("min.insync.replicas", fmt.Sprint(config.TransactionMinISR(c, replicas)))
+		set("segment.bytes", c.String("transaction.state.log.segment.bytes"))
 	case ledger.Topic:
-		if !t.config.Bool("ledger.topic.enable") {
-			return
+		if !c.Bool("ledger.topic.enable") {
+			return topic, false
 		}
 		// The replication factor follows __consumer_offsets, so events need no additional brokers.
-		topic.NumPartitions, topic.ReplicationFactor = 1, t.internalFactor(name)
+		topic.NumPartitions = 1
 		set("cleanup.policy", "delete")
 		set("retention.ms", "2592000000") // 30 days: long enough to explain expired offsets
 		set("retention.bytes", "16777216")
@@ -153,13 +159,9 @@ func (t *topicCreation) internal(name string) {
 		// Events matter most while replicas are down.
 		set("min.insync.replicas", "1")
 	default:
-		return // other internal topics have no coordinator in Stele
+		return topic, false // other internal topics have no coordinator in Stele
 	}
-	t.start([]kmsg.CreateTopicsRequestTopic{topic}, t.broker.CreateInternalTopic)
-}
-
-func (t *topicCreation) internalFactor(topic string) int16 {
-	return int16(broker.InternalReplicationFactor(t.broker.Image(), t.config, topic))
+	return topic, true
 }
 
 // start begins creating the topics that are not already being created.

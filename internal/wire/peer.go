@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"encoding/binary"
 	"errors"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -57,6 +58,8 @@ type QuorumPeerResponse struct {
 	Voters        []byte
 	Formed        bool
 	Self          []byte
+	// LeaderEpoch is the receiver's quorum epoch, or 0 if it has none yet. It is tagged field 0.
+	LeaderEpoch int32
 }
 
 func (*QuorumPeerRequest) Key() int16            { return KeyQuorumPeer }
@@ -106,7 +109,10 @@ func (r *QuorumPeerResponse) AppendTo(dst []byte) []byte {
 	dst = kbin.AppendCompactBytes(dst, r.Voters)
 	dst = kbin.AppendBool(dst, r.Formed)
 	dst = kbin.AppendCompactBytes(dst, r.Self)
-	return append(dst, 0)
+	if r.LeaderEpoch == 0 {
+		return append(dst, 0)
+	}
+	return kbin.AppendInt32(append(dst, 1, 0, 4), r.LeaderEpoch) // one tagged field: tag 0, four bytes
 }
 
 // ReadFrom reads a request. The byte slices alias src.
@@ -132,7 +138,11 @@ func (r *QuorumPeerResponse) ReadFrom(src []byte) error {
 	r.ErrorCode, r.ErrorMessage, r.NewestVersion = b.Int16(), b.CompactNullableString(), b.Int16()
 	r.ClusterID, r.NodeID, r.DirectoryID = b.CompactString(), b.Int32(), b.Uuid()
 	r.Voters, r.Formed, r.Self = b.CompactBytes(), b.Bool(), b.CompactBytes()
-	skipTags(&b)
+	for n := b.Uvarint(); n > 0 && b.Ok(); n-- {
+		if tag, value := b.Uvarint(), b.Span(int(b.Uvarint())); tag == 0 && len(value) == 4 {
+			r.LeaderEpoch = int32(binary.BigEndian.Uint32(value))
+		}
+	}
 	return b.Complete()
 }
 

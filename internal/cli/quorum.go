@@ -1,0 +1,232 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/rebuild"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+func newQuorum(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "quorum",
+		Short: "Rebuild the controller quorum after a majority of its disks is lost",
+		Long: `Rebuild the controller quorum after a majority of the voters has lost its disks, or after a
+restore from backups. These commands work on the directories of a stopped node; run them as the
+user that owns those. For a running quorum, see stele cluster quorum and stele cluster voters.
+
+Stop every node. Create a report on each, and pass all reports to recover on one controller.
+Reset the other controllers that still have a disk. Start all nodes, and add the voters again.`,
+		Example: `  stele quorum report --config server.properties > node1.json
+  stele quorum recover --config server.properties --lost 2,3 --dry-run node*.json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newQuorumReport(e), newQuorumRecover(e), newQuorumReset(e))
+	return cmd
+}
+
+// withStopped runs f with the locked directories of the node that the flags configure.
+func (o *serveOptions) withStopped(cmd *cobra.Command, f func(*node.Stopped) error) error {
+	o.dirGiven = cmd.Flags().Changed("data-dir")
+	c, _, err := o.parse()
+	if err != nil {
+		return err
+	}
+	stopped, err := node.OpenStopped(vfs.OS(), c)
+	if err != nil {
+		return err
+	}
+	defer stopped.Close()
+	return f(stopped)
+}
+
+// reportProgressInterval is the time between two progress lines of quorum report.
+const reportProgressInterval = 2 * time.Second
+
+func newQuorumReport(e *env) *cobra.Command {
+	var o serveOptions
+	cmd := &cobra.Command{
+		Use:   "report",
+		Short: "Describe a stopped node's metadata and replicas, as input for recover",
+		Long: `Print a stopped node's copy of the metadata and the end of each of its replicas, as JSON.
+Nothing is changed. The report includes credentials and sensitive settings, so keep it private.
+It is valid until the node starts again.`,
+		Example: "  stele quorum report --config server.properties > node1.json",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.withStopped(cmd, func(stopped *node.Stopped) error {
+				shown := time.Now()
+				report, err := stopped.Report(cmd.Context(), func(replicas int) {
+					if time.Since(shown) >= reportProgressInterval {
+						shown = time.Now()
+						fmt.Fprintf(e.err, "%s read\n", display.Plural(replicas, "replica"))
+					}
+				})
+				if err != nil {
+					return err
+				}
+				if report.MetadataError != "" {
+					fmt.Fprintf(e.err, "warning: the metadata is unreadable: %s\n", display.OneLine(report.MetadataError))
+				}
+				return e.json(report)
+			})
+		},
+	}
+	o.nodeFlags(cmd)
+	return cmd
+}
+
+func newQuorumRecover(e *env) *cobra.Command {
+	var o serveOptions
+	var options node.RecoverOptions
+	cmd := &cobra.Command{
+		Use:   "recover REPORT...",
+		Short: "Make this stopped controller the only voter of a new quorum",
+		Long: `Make this stopped controller the only voter of a new quorum. Run it on exactly one controller,
+with the report of every node whose disks are readable, including this one. "-" reads reports
+from standard input.
+
+The newest copy of the metadata in any report is used. Topics and replicas that it lacks are
+added from the disks, and the most complete replica of each partition becomes its leader. Leader
+epochs, producer IDs and broker epochs skip ahead, so that none is used twice. Changes to
+settings, ACLs and users that only the lost controllers had are lost.
+
+The replaced files are archived in the metadata directory. If the command is interrupted, run it
+again with the same reports.`,
+		Example: `  stele quorum recover --config server.properties --lost 2,3 --dry-run node*.json
+  cat node*.json | stele quorum recover --config server.properties --lost 2,3 --output json -`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			for _, name := range args {
+				reports, err := readReports(name, e.in)
+				if err != nil {
+					return fmt.Errorf("reading the report %s: %w", name, err)
+				}
+				options.Reports = append(options.Reports, reports...)
+			}
+			return o.withStopped(cmd, func(stopped *node.Stopped) error {
+				plan, backup, err := stopped.Recover(options)
+				if err != nil {
+					return err
+				}
+				return e.showRecovery(plan, backup)
+			})
+		},
+	}
+	o.nodeFlags(cmd)
+	cmd.Flags().Int32SliceVar(&options.Lost, "lost", nil,
+		"the `nodes` whose disks are gone, comma separated; records that only they have are given up")
+	cmd.Flags().Int32Var(&options.AfterEpoch, "after-epoch", 0,
+		"the quorum `epoch` of the latest recovery, if all reports are of backups from before it")
+	cmd.Flags().BoolVar(&options.DryRun, "dry-run", false, "show the plan and change nothing")
+	return cmd
+}
+
+// readReports decodes the concatenated reports in a file, or in stdin if name is "-".
+func readReports(name string, stdin io.Reader) (reports []rebuild.Report, err error) {
+	if name != "-" {
+		f, err := os.Open(name)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		stdin = f
+	}
+	for decoder := json.NewDecoder(stdin); ; {
+		var report rebuild.Report
+		switch err := decoder.Decode(&report); {
+		case err == nil:
+			reports = append(reports, report)
+		case !errors.Is(err, io.EOF):
+			return nil, err
+		case len(reports) == 0:
+			return nil, errors.New("it is empty; check that `stele quorum report` succeeded")
+		default:
+			return reports, nil
+		}
+	}
+}
+
+// showRecovery prints a plan. backup is empty for a dry run.
+func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
+	if e.output == "json" {
+		return e.json(struct {
+			DryRun bool   `json:"dryRun"`
+			Backup string `json:"backup,omitempty"`
+			*rebuild.Plan
+		}{backup == "", backup, plan})
+	}
+	nodes := table{header: []string{"NODE", "METADATA EPOCH", "METADATA END", "REPLICAS", "LEADERS"}}
+	leaders, states := map[int32]int{}, map[rebuild.State]int{}
+	for _, p := range plan.Partitions {
+		leaders[p.Leader]++
+		states[p.State]++
+	}
+	for _, n := range plan.Nodes {
+		nodes.add(n.Node, display.Number(int64(n.MetadataEpoch)), display.Number(n.MetadataEndOffset), n.Replicas,
+			leaders[n.Node])
+	}
+	if err := e.show(nil, nodes); err != nil {
+		return err
+	}
+	e.printLine("metadata from node %d; new quorum epoch %d, next producer id %d", plan.Source, plan.QuorumEpoch,
+		plan.NextProducerID)
+	e.printLine("partitions: %d recovered, %d empty, %d offline; --output json lists them", states[rebuild.Recovered],
+		states[rebuild.Empty], states[rebuild.Offline])
+	for _, warning := range plan.Warnings {
+		e.printLine("warning: %s", warning)
+	}
+	if backup == "" {
+		e.printLine("nothing was changed; to recover, repeat the command without --dry-run")
+		return nil
+	}
+	e.printLine("this node is now the only voter; the replaced files are in %s", backup)
+	if len(plan.Reset) > 0 {
+		e.printLine("next: run `stele quorum reset` on node %s", display.IDs(plan.Reset))
+	}
+	e.printLine("next: start all nodes, then add the other controllers with `stele cluster voters add`")
+	return nil
+}
+
+func newQuorumReset(e *env) *cobra.Command {
+	var o serveOptions
+	var dryRun bool
+	cmd := &cobra.Command{
+		Use:   "reset",
+		Short: "Discard a stopped controller's metadata log and vote, and keep its replicas",
+		Long: `Discard a stopped controller's metadata log and vote, so that it can join a recovered quorum.
+Its replicas are kept. It gets a new directory ID and starts without a vote; add it with
+stele cluster voters add. The replaced files are archived in the metadata directory.`,
+		Example: "  stele quorum reset --config server.properties",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.withStopped(cmd, func(stopped *node.Stopped) error {
+				backup, err := stopped.Reset(dryRun)
+				switch {
+				case err != nil:
+					return err
+				case e.output == "json":
+					return e.json(map[string]any{"dryRun": dryRun, "backup": backup})
+				case dryRun:
+					e.printLine("this controller can be reset; nothing was changed")
+				default:
+					e.printLine("this controller has no vote now; the replaced files are in %s", backup)
+				}
+				return nil
+			})
+		},
+	}
+	o.nodeFlags(cmd)
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "check the node and change nothing")
+	return cmd
+}
