@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/kafka"
@@ -33,7 +34,7 @@ type Stopped struct {
 // OpenStopped locks the directories of the node that c configures. It fails if the node is running, if its metadata
 // directory is not formatted, or if a log directory is unreadable.
 func OpenStopped(fsys vfs.FS, c *config.Broker) (*Stopped, error) {
-	n := &Node{config: c, fs: fsys, opts: Options{FS: fsys}.withDefaults(), id: int32(c.Int("node.id"))}
+	n := &Node{config: c, fs: fsys, id: int32(c.Int("node.id"))}
 	var err error
 	if n.plan, err = newDirectoryPlan(fsys, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id")); err != nil {
 		return nil, err
@@ -64,7 +65,7 @@ func (s *Stopped) Close() { s.unlock() }
 func (s *Stopped) Report(ctx context.Context, progress func(replicas int)) (rebuild.Report, error) {
 	n := s.n
 	r := rebuild.Report{
-		Version: rebuild.ReportVersion, ClusterID: n.plan.ClusterID, Node: n.id, Time: n.opts.Now(),
+		Version: rebuild.ReportVersion, ClusterID: n.plan.ClusterID, Node: n.id, Time: time.Now(),
 		Controller: n.config.HasRole("controller"), MetadataDirectory: n.Identity().DirectoryID,
 		LogDirectories: []kafka.UUID{}, Replicas: []rebuild.Replica{},
 	}

@@ -226,7 +226,9 @@ func (p *planner) partition(
 	}
 	rec.LeaderEpoch, rec.PartitionEpoch = p.skip(epoch), p.skip(max(epoch, before.PartitionEpoch))
 	outcome.LeaderEpoch = rec.LeaderEpoch
-	gone := slices.IndexFunc(replicas, func(id int32) bool { return p.diskLost(before, id) })
+	// If no replica was found, the lost one that is most likely to be complete leads when its disk returns.
+	likely := slices.Concat([]int32{before.Leader}, before.ISR, before.ELR, before.LastKnownELR, replicas)
+	gone := slices.IndexFunc(likely, func(id int32) bool { return p.diskLost(before, id) })
 	switch {
 	case len(found) > 0:
 		best := mostComplete(found, replicas)
@@ -235,7 +237,7 @@ func (p *planner) partition(
 	case gone >= 0:
 		// The replica keeps its directory ID, so a new disk in that broker is not elected.
 		outcome.State, outcome.Leader = Offline, metadata.NoLeader
-		rec.ISR = []int32{replicas[gone]}
+		rec.ISR = []int32{likely[gone]}
 	default:
 		rec.ISR = []int32{outcome.Leader}
 	}

@@ -5,12 +5,13 @@ package chaos
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // wipe kills a node, empties its disk, starts it and waits until it is ready.
@@ -29,16 +30,7 @@ func (c *cluster) wipe(i int) {
 // place of others.
 func runbook(t *testing.T, heading string, words map[string]string) (commands [][]string) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "how-to", "deploy.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, below, ok := strings.Cut(string(text), "\n"+heading+"\n")
-	_, below, _ = strings.Cut(below, "```sh\n")
-	block, _, found := strings.Cut(below, "```")
-	if !ok || !found {
-		t.Fatalf("docs/how-to/deploy.md has no commands below %q", heading)
-	}
+	block := harness.CodeBlocks(t, "../../docs/how-to/deploy.md", heading)[0].Text
 	for line := range strings.Lines(block) {
 		line, _, _ = strings.Cut(line, "#")
 		f := strings.Fields(line)

@@ -217,7 +217,7 @@ func TestHostsDuplicateNodeID(t *testing.T) {
 	voter.kill()
 	second.settings = own
 	second.start()
-	for _, command := range runbook(t, "### Replacing a voter",
+	for _, command := range runbook(t, "Moving a voter",
 		map[string]string{"10.0.0.4:9093": second.host + ":9093"}) {
 		c.command(command)
 	}

@@ -40,8 +40,6 @@ func TestSecuringGuide(t *testing.T) {
 }
 
 func followSecuringGuide(t *testing.T, dynamic bool) {
-	guide, err := os.ReadFile("../../docs/how-to/secure.md")
-	must(t, err)
 	c := newHosts(t, 0, "default.replication.factor=3", "min.insync.replicas=2")
 	dir := c.front.dir
 	local := strings.NewReplacer("10.0.0.1", c.network.ip(1), "10.0.0.2", c.network.ip(2), "10.0.0.3", c.network.ip(3),
@@ -71,25 +69,25 @@ func followSecuringGuide(t *testing.T, dynamic bool) {
 	app.flows()
 
 	restarts := 0
-	for _, block := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(string(guide), -1) {
-		if block[1] == "properties" {
+	for _, block := range harness.CodeBlocks(t, "../../docs/how-to/secure.md", "") {
+		if block.Language == "properties" {
 			for i, n := range c.nodes {
 				n.stop()
-				configure(i, block[2])
+				configure(i, block.Text)
 				n.start()
 				c.awaitReady(n)
-				c.settled("after a restart with\n"+block[2], "orders", "__consumer_offsets")
+				c.settled("after a restart with\n"+block.Text, "orders", "__consumer_offsets")
 				app.flows()
 				restarts++
 			}
 			continue
 		}
-		shell := exec.CommandContext(t.Context(), "sh", "-ec", local.Replace(block[2]))
+		shell := exec.CommandContext(t.Context(), "sh", "-ec", local.Replace(block.Text))
 		shell.Dir, shell.Env = dir, append(os.Environ(), "PATH="+filepath.Dir(stele)+":"+os.Getenv("PATH"))
 		if out, err := shell.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s\n%s", block[2], err, out, c.logs())
+			t.Fatalf("%s: %v\n%s\n%s", block.Text, err, out, c.logs())
 		}
-		if strings.Contains(block[2], "stele acl add") {
+		if strings.Contains(block.Text, "stele acl add") {
 			for i, n := range c.nodes {
 				n.host, n.port = c.network.ip(i+1), 9094
 				c.front.seeds[i] = n.addr()

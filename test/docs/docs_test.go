@@ -55,9 +55,10 @@ func TestDocumentedCommandsPrintTheDocumentedOutput(t *testing.T) {
 		t.Run(page, func(t *testing.T) {
 			dir := startNode(t)
 			var steps []string
-			for _, block := range strings.Split(read(t, filepath.Join(root, page)), "```console")[1:] {
-				block, _, _ = strings.Cut(block, "```")
-				steps = append(steps, strings.Split(block, "\n$ ")[1:]...)
+			for _, block := range harness.CodeBlocks(t, filepath.Join(root, page), "") {
+				if block.Language == "console" {
+					steps = append(steps, strings.Split("\n"+block.Text, "\n$ ")[1:]...)
+				}
 			}
 			if len(steps) == 0 {
 				t.Fatal("the page has no commands")
@@ -87,7 +88,7 @@ func TestRelativeLinksResolve(t *testing.T) {
 				if m[1] != "" {
 					target = filepath.Join(filepath.Dir(page), m[1])
 				}
-				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", "[ -]") + `$`)
+				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", `\.?[ -]`) + `$`)
 				if _, err := os.Stat(target); err != nil || m[2] != "" && !heading.MatchString(read(t, target)) {
 					t.Errorf("%s: broken link %s", page, m[0])
 				}

@@ -1,0 +1,128 @@
+package docs
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
+)
+
+const combined = "listeners=PLAINTEXT://10.0.0.$n:9092,CONTROLLER://10.0.0.$n:9093"
+
+// exampleCluster starts the three combined nodes that the runbooks assume. It has records in the topic orders, which
+// the group billing has consumed.
+func exampleCluster(t *testing.T, settings ...string) (*hosts, *records) {
+	h := newHosts(t, 3, 1, 2, 3)
+	for n := 1; n <= 3; n++ {
+		h.configure(n, append([]string{combined, "cluster.id=mine", "default.replication.factor=3",
+			"min.insync.replicas=2", "group.initial.rebalance.delay.ms=0",
+			"controller.quorum.voters=1@10.0.0.1:9093,2@10.0.0.2:9093,3@10.0.0.3:9093"}, settings...)...)
+	}
+	h.start(1, 2, 3)
+	h.sh("stele cluster health --wait 2m --brokers 3")
+	return h, fill(h)
+}
+
+// fill creates the topic orders, writes to it, and commits the end offsets for the group billing.
+func fill(h *hosts) *records {
+	h.sh("stele topic create orders --partitions 3")
+	r := newRecords(h)
+	r.write("orders")
+	h.sh(`stele consume orders --group billing --from earliest --stop-at-end > /dev/null
+stele cluster health --wait 2m`)
+	return r
+}
+
+// checkGroup expects the group billing to continue after the records of fill.
+func checkGroup(h *hosts, r *records) {
+	h.t.Helper()
+	out, err := h.try("stele consume orders --group billing --from earliest --stop-at-end")
+	first, last := fmt.Sprintf("record %0100d", 1), fmt.Sprintf("record %0100d", r.next)
+	if err != nil || strings.Contains(out, first) || !strings.Contains(out, last) {
+		h.t.Fatalf("the group did not continue at its committed offsets: %v\n%s", err, out)
+	}
+}
+
+// checkSurvives kills a node. The others must still have a quorum, accept writes and have every record.
+func checkSurvives(h *hosts, r *records, n int) {
+	h.t.Helper()
+	h.kill(n)
+	r.write("orders")
+	h.sh("stele config set --topic orders retention.ms=-1")
+	r.verify()
+}
+
+func TestRollingRestartRunbook(t *testing.T) {
+	h, r := exampleCluster(t)
+	r.writeDuring("orders", func() { h.follow("rolling-restart.md", "") })
+	r.verify()
+	checkGroup(h, r)
+	h.sh("ssh node2 sudo systemctl stop stele")
+	h.mustFail("stele cluster health --wait 0", "the cluster is not healthy")
+}
+
+func TestDiskReplacementRunbook(t *testing.T) {
+	h, r := exampleCluster(t, "log.dirs=/var/lib/stele/a,/var/lib/stele/b")
+	for _, disk := range []string{"b", "a"} { // a has the metadata log
+		r.writeDuring("orders", func() {
+			h.follow("replace-disk.md", "Stop the node")
+			h.check(os.RemoveAll(filepath.Join(h.data(3), disk)))
+			h.follow("replace-disk.md", "Start it")
+		})
+	}
+	checkSurvives(h, r, 1)
+	checkGroup(h, r)
+}
+
+func TestGrowthRunbook(t *testing.T) {
+	h := newHosts(t, 3, 1, 2, 3)
+	// The controller of a single node is typically not reachable from other hosts.
+	h.configure(1, "listeners=PLAINTEXT://10.0.0.1:9092,CONTROLLER://127.0.0.1:0", "group.initial.rebalance.delay.ms=0")
+	h.start(1)
+	h.sh("stele cluster health --wait 2m")
+	r := fill(h)
+	initTransactions := func() {
+		harness.Eventually(t, patience, 20*time.Millisecond, func() error {
+			client := r.client(kgo.TransactionalID("biller"))
+			defer client.Close()
+			_, _, err := client.ProducerID(t.Context()) // is not retried on another bootstrap server
+			return err
+		})
+	}
+	initTransactions()
+	r.writeDuring("orders", func() { h.follow("grow.md", "") })
+	checkSurvives(h, r, 1)
+	initTransactions()
+	checkGroup(h, r)
+}
+
+func TestQuorumLossRunbook(t *testing.T) {
+	h, r := exampleCluster(t)
+	r.verify()
+	h.destroy(2, 3)
+	h.follow("quorum-loss.md", "")
+	r.verifyAfterRecovery("orders")
+	checkSurvives(h, r, 1)
+	checkGroup(h, r)
+}
+
+func TestBackupRunbook(t *testing.T) {
+	h, r := exampleCluster(t)
+	before := maps.Clone(r.acknowledged)
+	r.writeDuring("orders", func() { h.follow("backup.md", "Back up") })
+	r.write("orders")
+	r.verify()
+	h.destroy(1, 2, 3)
+	h.follow("backup.md", "Restore")
+	r.acknowledged = before
+	r.verifyAfterRecovery("orders")
+	checkSurvives(h, r, 1)
+	checkGroup(h, r)
+}
