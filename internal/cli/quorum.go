@@ -59,8 +59,8 @@ func newQuorumReport(e *env) *cobra.Command {
 		Use:   "report",
 		Short: "Describe a stopped node's metadata and replicas, as input for recover",
 		Long: `Print a stopped node's copy of the metadata and the end of each of its replicas, as JSON.
-Nothing is changed. The report includes credentials and sensitive settings, so keep it private.
-It is valid until the node starts again.`,
+Nothing is changed. Pass the settings that the node runs with. The report includes credentials
+and sensitive settings, so keep it private. It is valid until the node starts again.`,
 		Example: "  stele quorum report --config server.properties > node1.json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

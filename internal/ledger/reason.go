@@ -84,6 +84,7 @@ const (
 	ListenerUnreachable Reason = "listener-unreachable"
 	TooFewReplicas      Reason = "too-few-replicas"
 	VoterReplaced       Reason = "voter-replaced"
+	QuorumRecovered     Reason = "quorum-recovered"
 )
 
 // Reasons of Disk.
@@ -198,6 +199,7 @@ var descriptions = map[Reason]string{
 	ListenerUnreachable: "advertised address cannot be reached from this node; check advertised.listeners",
 	TooFewReplicas:      "internal topic has too few replicas for this cluster",
 	VoterReplaced:       "replaced a voter that lost its metadata directory",
+	QuorumRecovered:     "the broker follows a quorum that was rebuilt by stele quorum recover",
 
 	AuthenticationFailed:   "authentication failed",
 	CredentialsReloaded:    "certificates and credentials reloaded",
@@ -234,7 +236,8 @@ var descriptions = map[Reason]string{
 var levels = map[Reason]slog.Level{
 	NoReplicaInSync: slog.LevelWarn, BelowMinISR: slog.LevelWarn, LogRecovered: slog.LevelWarn,
 	ListenerUnreachable: slog.LevelWarn, TooFewReplicas: slog.LevelWarn, VoterReplaced: slog.LevelWarn,
-	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
+	QuorumRecovered: slog.LevelWarn,
+	DiskFilling:     slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
 

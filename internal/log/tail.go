@@ -3,11 +3,13 @@ package log
 import (
 	"errors"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -20,9 +22,33 @@ type Tail struct {
 	Remote bool
 }
 
-// ReadTail finds the end of a closed partition directory without modifying it. It verifies the batches from
-// recoveryPoint on, and stops at the first incomplete or corrupt one.
-func ReadTail(fsys vfs.FS, dir string, recoveryPoint int64) (Tail, error) {
+// TailReader finds the ends of the logs in a closed log directory, without modifying it.
+type TailReader struct {
+	fs vfs.FS
+	// recoveryPoints is nil if the checkpoint is missing.
+	recoveryPoints, cleanedTo map[kafka.TopicPartition]int64
+}
+
+// NewTailReader reads the checkpoints of a log directory. Without them, every log is scanned from its start.
+func NewTailReader(fsys vfs.FS, logDir string) TailReader {
+	read := func(name string) map[kafka.TopicPartition]int64 {
+		data, err := vfs.ReadFile(fsys, filepath.Join(logDir, name))
+		if err != nil {
+			return nil
+		}
+		offsets := map[kafka.TopicPartition]int64{}
+		if parsed, err := parseCheckpoint(data); err == nil {
+			maps.Copy(offsets, parsed)
+		}
+		return offsets
+	}
+	return TailReader{fsys, read(RecoveryPointCheckpoint), read(CleanerCheckpoint)}
+}
+
+// Read returns the tail of partition tp in dir. Like recovery, it verifies the batches from the recovery point on, and
+// stops at the first one that is incomplete, corrupt or missing.
+func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
+	fsys, recoveryPoint := r.fs, r.recoveryPoints[tp]
 	names, err := fileNames(fsys, dir)
 	if err != nil {
 		return Tail{}, err
@@ -39,10 +65,17 @@ func ReadTail(fsys vfs.FS, dir string, recoveryPoint int64) (Tail, error) {
 			continue
 		}
 		tail.EndOffset = max(tail.EndOffset, base)
-		if err := tail.scan(fsys, dir, base, recoveryPoint); errors.Is(err, errTorn) {
-			break
-		} else if err != nil {
+		err := tail.scan(fsys, dir, base, recoveryPoint)
+		if err != nil && !errors.Is(err, errTorn) {
 			return Tail{}, err
+		}
+		if i+1 == len(bases) || bases[i+1] <= recoveryPoint {
+			continue // flushed segments are never truncated
+		}
+		next := bases[i+1]
+		hole := r.recoveryPoints != nil && next > max(tail.EndOffset, r.cleanedTo[tp]) && !overflows(tail.EndOffset, next)
+		if err != nil || hole { // see loader.holeAfter
+			break
 		}
 	}
 	if tail.LastEpoch >= 0 {

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -54,6 +55,9 @@ func (n *Node) checkGeneration(image *metadata.Image, delta *metadata.Delta) err
 		return err
 	}
 	n.minQuorumEpoch = start
+	ledger.Record(n.logger, ledger.Entry{
+		Reason: ledger.QuorumRecovered, Cause: fmt.Sprint("quorum epoch ", start), Info: ledger.BrokerInfo{Broker: n.id},
+	})
 	if delta == nil && n.broker.Image().Offset() >= 0 {
 		return errors.New("the quorum was replaced by `stele quorum recover` while this broker was running: " +
 			"copy its log directories if they may have the only copy of any records, then restart it")

@@ -104,9 +104,7 @@ func (s *Stopped) reportReplicas(
 	if err != nil {
 		return err
 	}
-	// Without a readable checkpoint every log is scanned from its start.
-	text, _ := vfs.ReadFile(fsys, filepath.Join(dir, log.RecoveryPointCheckpoint))
-	recoveryPoints, _ := log.ParseCheckpoint(text)
+	tails := log.NewTailReader(fsys, dir)
 	for _, entry := range entries {
 		tp, ok := log.ParsePartitionDir(entry.Name())
 		if !ok || !entry.IsDir() || tp.Topic == kafka.MetadataTopic {
@@ -116,7 +114,7 @@ func (s *Stopped) reportReplicas(
 			return err
 		}
 		path := filepath.Join(dir, entry.Name())
-		tail, err := log.ReadTail(fsys, path, recoveryPoints[tp])
+		tail, err := tails.Read(path, tp)
 		var topicID kafka.UUID
 		if err == nil {
 			topicID, err = log.ReadPartitionMetadata(fsys, path)

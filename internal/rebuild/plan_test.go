@@ -245,3 +245,11 @@ func TestUnusableReportsAreRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestTheDisksOverruleAnImplausiblePartitionCountOfAnInternalTopic(t *testing.T) {
+	offsets := Replica{Topic: kafka.GroupTopic, TopicID: otherID, Partition: 1}
+	_, img := recovered(t, options(surviving(t), map[int32][]Replica{1: {offsets}, 2: {}, 3: {}}))
+	if topic, _ := img.Topic(kafka.GroupTopic); topic.NumPartitions() != 2 {
+		t.Errorf("%d partitions, want 2", topic.NumPartitions())
+	}
+}

@@ -175,6 +175,13 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 func (p *planner) createTopic(name string, id kafka.UUID, broker, partitions int32) TopicDefaults {
 	p.add(&metadata.TopicRecord{Name: name, TopicID: id})
 	defaults, internal := p.reports[broker].TopicDefaults[name]
+	// The partition count of an internal topic locates its keys. The report may have been made with other settings than
+	// the broker ran with, so they count only if lost brokers explain the difference: placement rotates over the brokers.
+	if missing := int(defaults.Partitions - partitions); internal && (missing < 0 || missing > len(p.lostBrokers())) {
+		p.warn("topic %s was created with the %s on the disks, although broker %d is configured for %d", name,
+			display.Plural(int(partitions), "partition"), broker, defaults.Partitions)
+		defaults.Partitions = partitions
+	}
 	if !internal {
 		defaults = p.reports[broker].TopicDefaults[""]
 		// The topic's own settings are unknown, and the cluster's defaults could delete its records.

@@ -15,7 +15,7 @@ func TestQuorumPeerMessages(t *testing.T) {
 	}
 	resp := &QuorumPeerResponse{
 		ErrorCode: 8, ErrorMessage: &text, NewestVersion: 1, ClusterID: "c", NodeID: 7, DirectoryID: [16]byte{9},
-		Voters: []byte{1}, Formed: true, Self: []byte{2, 3},
+		Voters: []byte{1}, Formed: true, Self: []byte{2, 3}, LeaderEpoch: 1_000_001,
 	}
 	body := req.AppendTo(nil)
 	got := new(QuorumPeerRequest)

@@ -33,7 +33,6 @@ type hosts struct {
 
 // newHosts creates hosts 1 to count, with nothing configured or running. brokers are those that clients contact first.
 func newHosts(t *testing.T, count int, brokers ...int) *hosts {
-	t.Parallel()
 	h := &hosts{t: t, dir: t.TempDir(), nodes: map[int]*harness.Node{}}
 	var sed strings.Builder
 	for n := 1; n <= count; n++ {

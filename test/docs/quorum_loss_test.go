@@ -1,16 +1,18 @@
 package docs
 
 import (
+	"encoding/json"
 	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// The tests in this file check what docs/how-to/quorum-loss.md promises beyond its example.
+// The scenarios in this file check what docs/how-to/quorum-loss.md promises beyond its example.
 
 const (
 	withConfig = " --config /etc/stele/server.properties"
@@ -45,11 +47,11 @@ func (r *records) createOn(broker int32, name string) {
 
 // The surviving controller misses leader changes, an ISR change, a reassignment, new topics and new producer ids. The
 // lost controllers later return with their disks.
-func TestQuorumLossWithStaleSurvivor(t *testing.T) {
+func quorumLossWithStaleSurvivor(t *testing.T) {
 	h := newHosts(t, 6, 4, 5, 6)
 	common := []string{"cluster.id=mine", "default.replication.factor=3", "min.insync.replicas=2",
 		"controller.quorum.bootstrap.servers=10.0.0.1:9093,10.0.0.2:9093,10.0.0.3:9093",
-		"offsets.topic.num.partitions=3", "group.initial.rebalance.delay.ms=0"}
+		"group.initial.rebalance.delay.ms=0"}
 	for n := 1; n <= 3; n++ {
 		h.configure(n, append(common, "process.roles=controller", "listeners=CONTROLLER://10.0.0.$n:9093")...)
 		h.configure(n+3, append(common, "process.roles=broker", "listeners=PLAINTEXT://10.0.0.$n:9092")...)
@@ -68,15 +70,20 @@ stele topic create recreated
 	r.write("orders", "moved")
 
 	h.kill(1)
-	h.mustFail("stele cluster health --wait 0", "the cluster is not healthy")
+	h.sh("until stele cluster health --wait 0 2>&1 | grep 'voter 1 is down or behind'; do :; done")
 	h.sh(`echo '{"version":1,"partitions":[{"topic":"moved","partition":0,"replicas":[5]}]}' > moves.json
 until stele config set --topic orders retention.ms=-1; do :; done
 stele partition reassign plan --reassignment-json-file moves.json --save plan.json
 stele partition reassign execute plan.json
 stele topic create late --partitions 2
+stele topic create audit
 stele topic delete recreated
 stele topic create recreated
 stele consume orders --group billing --from earliest --stop-at-end > /dev/null`)
+	// One transaction is committed, and one is still open at the loss.
+	biller := r.transact("audit")
+	h.check(biller.BeginTransaction())
+	h.check(biller.ProduceSync(t.Context(), &kgo.Record{Topic: "audit", Value: []byte(uncommitted)}).FirstErr())
 	h.kill(4) // it leads a partition of orders in the survivor's metadata, and misses the next records
 	topics := []string{"moved", "late", "recreated", "orders"}
 	for range 3 {
@@ -88,6 +95,10 @@ stele consume orders --group billing --from earliest --stop-at-end > /dev/null`)
 
 	h.report(1, 4, 5, 6)
 	h.mustFail(recoverCommand(""), "there is no report of node 2,3")
+	// A recovery can be undone from its backup.
+	h.sh("cp -R node1/data before; " + recoverCommand("--lost 2,3") + `
+ssh node1 'stele log verify /var/lib/stele; cd /var/lib/stele; rm -r __cluster_metadata-0; tar xf metadata-backup-*'
+diff -r -x '*.tar' before node1/data`)
 	if out := h.sh(recoverCommand("--lost 2,3")); !strings.Contains(out, "topic late is on the disks but not in") {
 		t.Fatalf("the survivor was not behind:\n%s", out)
 	}
@@ -97,8 +108,10 @@ stele consume orders --group billing --from earliest --stop-at-end > /dev/null`)
 	h.check(err)
 	h.start(5, 6)
 	h.sh("stele cluster health --wait 2m --brokers 3")
+	r.transact("audit")
 	r.verifyAfterRecovery(topics...)
 	checkGroup(h, r)
+	h.sh("stele events --warnings --output json | grep quorum-recovered")
 
 	// An old voter does not start while it can reach the new quorum.
 	h.start(2)
@@ -119,7 +132,7 @@ stele consume orders --group billing --from earliest --stop-at-end > /dev/null`)
 }
 
 // The only controller is lost, so the metadata comes from a broker. Another broker is wrongly declared lost.
-func TestQuorumLossWithoutSurvivingController(t *testing.T) {
+func quorumLossWithoutController(t *testing.T) {
 	h := newHosts(t, 3, 2, 3)
 	common := []string{"cluster.id=mine", "controller.quorum.voters=1@10.0.0.1:9093"}
 	h.configure(1, append(common, "process.roles=controller", "listeners=CONTROLLER://10.0.0.1:9093")...)
@@ -141,7 +154,15 @@ func TestQuorumLossWithoutSurvivingController(t *testing.T) {
 	h.mustFail("ssh node1 stele quorum report"+withConfig, "stele storage format")
 	h.sh("ssh node1 stele storage format" + withConfig)
 	h.report(1, 2)
-	h.sh(recoverCommand("--lost 3"))
+	var plan struct {
+		Source     int
+		Backup     string
+		Partitions []struct{ Topic, State string }
+	}
+	h.check(json.Unmarshal([]byte(h.sh(recoverCommand("--lost 3 --output json"))), &plan))
+	if plan.Source != 2 || plan.Backup == "" || len(plan.Partitions) == 0 {
+		t.Errorf("the plan is %+v", plan)
+	}
 	h.start(1, 2)
 	h.awaitFailure(3, replaced)
 	h.sh("test -d " + onlyThere + "; stele cluster health --wait 2m")
@@ -152,7 +173,7 @@ func TestQuorumLossWithoutSurvivingController(t *testing.T) {
 }
 
 // A node is restored from a backup that is behind its remote log. No uploaded record is lost, and uploads continue.
-func TestQuorumRecoveryContinuesTheRemoteLog(t *testing.T) {
+func restoreBehindTheRemoteLog(t *testing.T) {
 	h := newHosts(t, 1, 1)
 	h.configure(1, combined, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+t.TempDir(),
 		"remote.log.manager.task.interval.ms=50", "log.initial.task.delay.ms=0")

@@ -77,6 +77,20 @@ func (r *records) write(topics ...string) []*kgo.Record {
 	return written
 }
 
+// uncommitted is the value of a record that verify must not see.
+const uncommitted = "uncommitted"
+
+// transact starts a new instance of a transactional producer, and commits records with it.
+func (r *records) transact(topic string) *kgo.Client {
+	r.h.t.Helper()
+	client := r.client(kgo.TransactionalID("biller"), kgo.TransactionTimeout(10*time.Minute))
+	r.h.check(client.BeginTransaction())
+	_, err := r.send(client, 3, topic)
+	r.h.check(err)
+	r.h.check(client.EndTransaction(r.h.t.Context(), kgo.TryCommit))
+	return client
+}
+
 // writeDuring writes to a topic while f runs. The producer must see no error.
 func (r *records) writeDuring(topic string, f func()) {
 	r.h.t.Helper()
@@ -109,7 +123,7 @@ func (r *records) verify() map[place]*kgo.Record {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	missing := maps.Clone(r.acknowledged)
-	client := r.client()
+	client := r.client(kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	defer client.Close()
 	topics := map[string]bool{}
 	for at := range missing {
@@ -126,7 +140,7 @@ func (r *records) verify() map[place]*kgo.Record {
 		}
 		for record := range fetches.RecordsAll() {
 			at, value := place{record.Topic, record.Partition, record.Offset}, string(record.Value)
-			if want, ok := r.acknowledged[at]; ok && want != value || values[value] {
+			if want, ok := r.acknowledged[at]; ok && want != value || values[value] || value == uncommitted {
 				t.Fatalf("%v holds %q (a duplicate: %t), want %q", at, value, values[value], want)
 			}
 			delete(missing, at)

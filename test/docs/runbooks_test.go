@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -13,6 +14,24 @@ import (
 
 	"github.com/stelelog/stele/test/harness"
 )
+
+// The scenarios mostly wait for timers, so all run at once instead of within the limit of -parallel.
+func TestRunbooks(t *testing.T) {
+	var scenarios sync.WaitGroup
+	for name, scenario := range map[string]func(*testing.T){
+		"rolling restart":                   rollingRestart,
+		"disk replacement":                  diskReplacement,
+		"growth":                            growth,
+		"quorum loss":                       quorumLoss,
+		"backup and restore":                backupAndRestore,
+		"quorum loss with a stale survivor": quorumLossWithStaleSurvivor,
+		"quorum loss without a surviving controller": quorumLossWithoutController,
+		"restore behind the remote log":              restoreBehindTheRemoteLog,
+	} {
+		scenarios.Go(func() { t.Run(name, scenario) })
+	}
+	scenarios.Wait()
+}
 
 const combined = "listeners=PLAINTEXT://10.0.0.$n:9092,CONTROLLER://10.0.0.$n:9093"
 
@@ -59,7 +78,7 @@ func checkSurvives(h *hosts, r *records, n int) {
 	r.verify()
 }
 
-func TestRollingRestartRunbook(t *testing.T) {
+func rollingRestart(t *testing.T) {
 	h, r := exampleCluster(t)
 	r.writeDuring("orders", func() { h.follow("rolling-restart.md", "") })
 	r.verify()
@@ -68,7 +87,7 @@ func TestRollingRestartRunbook(t *testing.T) {
 	h.mustFail("stele cluster health --wait 0", "the cluster is not healthy")
 }
 
-func TestDiskReplacementRunbook(t *testing.T) {
+func diskReplacement(t *testing.T) {
 	h, r := exampleCluster(t, "log.dirs=/var/lib/stele/a,/var/lib/stele/b")
 	for _, disk := range []string{"b", "a"} { // a has the metadata log
 		r.writeDuring("orders", func() {
@@ -81,7 +100,7 @@ func TestDiskReplacementRunbook(t *testing.T) {
 	checkGroup(h, r)
 }
 
-func TestGrowthRunbook(t *testing.T) {
+func growth(t *testing.T) {
 	h := newHosts(t, 3, 1, 2, 3)
 	// The controller of a single node is typically not reachable from other hosts.
 	h.configure(1, "listeners=PLAINTEXT://10.0.0.1:9092,CONTROLLER://127.0.0.1:0", "group.initial.rebalance.delay.ms=0")
@@ -103,7 +122,7 @@ func TestGrowthRunbook(t *testing.T) {
 	checkGroup(h, r)
 }
 
-func TestQuorumLossRunbook(t *testing.T) {
+func quorumLoss(t *testing.T) {
 	h, r := exampleCluster(t)
 	r.verify()
 	h.destroy(2, 3)
@@ -113,7 +132,7 @@ func TestQuorumLossRunbook(t *testing.T) {
 	checkGroup(h, r)
 }
 
-func TestBackupRunbook(t *testing.T) {
+func backupAndRestore(t *testing.T) {
 	h, r := exampleCluster(t)
 	before := maps.Clone(r.acknowledged)
 	r.writeDuring("orders", func() { h.follow("backup.md", "Back up") })

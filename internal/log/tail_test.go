@@ -1,0 +1,43 @@
+package log
+
+import (
+	"testing"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// The tail must predict the end that recovery finds, or quorum recovery would elect an incomplete replica.
+func TestTailAgreesWithRecovery(t *testing.T) {
+	t.Parallel()
+	cfg := DefaultConfig()
+	cfg.SegmentBytes, cfg.IndexIntervalBytes = 2000, 100
+	for seed := range uint64(100) {
+		x := newTester(t, cfg).open()
+		recoveryPoint := int64(0)
+		for i := range 30 {
+			if _, err := x.try(batch(2, 100, ts0), int32(i/4), AppendOptions{}); err != nil {
+				t.Fatal(err)
+			}
+			if i == int(seed%30) {
+				if err := x.log.Flush(); err != nil {
+					t.Fatal(err)
+				}
+				recoveryPoint = x.leo()
+			}
+		}
+		crashed := x.fork(vfs.LoseSome, seed)
+		x.close()
+		tp := kafka.TopicPartition{Topic: "t"}
+		points := formatCheckpoint(map[kafka.TopicPartition]int64{tp: recoveryPoint})
+		if err := vfs.WriteFileAtomic(crashed.fs, "/data/"+RecoveryPointCheckpoint, points); err != nil {
+			t.Fatal(err)
+		}
+		tail, err := NewTailReader(crashed.fs, "/data").Read(crashed.dir, tp)
+		end := crashed.open(recoverFrom(recoveryPoint)).leo()
+		crashed.close()
+		if want := (Tail{EndOffset: end, LastEpoch: int32((end - 1) / 8)}); err != nil || tail != want {
+			t.Fatalf("seed %d: got %+v, %v; want %+v", seed, tail, err, want)
+		}
+	}
+}

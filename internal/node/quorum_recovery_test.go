@@ -1,0 +1,166 @@
+package node
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/rebuild"
+	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/test/testutil"
+)
+
+// offlineNode is a single node on in-memory disks.
+type offlineNode struct {
+	t *testing.T
+	c *config.Broker
+}
+
+// newOfflineNode returns a stopped node that has the topic orders, its disk and its report.
+func newOfflineNode(t *testing.T) (offlineNode, *vfs.Mem, rebuild.Report) {
+	c, _, err := config.Parse(config.Sources{DataDir: "/data", Set: []string{
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=", "log.dir.reserve.bytes=0",
+		"ledger.topic.enable=false",
+	}})
+	o, disk := offlineNode{t, c}, vfs.NewMem()
+	o.check(err)
+	n, err := Start(t.Context(), c, slog.New(slog.DiscardHandler), Options{FS: disk})
+	o.check(err)
+	defer n.Kill()
+	o.check(n.Ready(t.Context()))
+	client := testutil.Client(t, n)
+	createTopic(t, client, "orders")
+	produceTo(t, client, "orders", 10)
+	n.Stop()
+	return o, disk, o.report(disk)
+}
+
+func (o offlineNode) check(err error) {
+	o.t.Helper()
+	if err != nil {
+		o.t.Fatal(err)
+	}
+}
+
+func (o offlineNode) with(disk vfs.FS, f func(*Stopped) error) {
+	o.t.Helper()
+	stopped, err := OpenStopped(disk, o.c)
+	o.check(err)
+	defer stopped.Close()
+	o.check(f(stopped))
+}
+
+func (o offlineNode) report(disk vfs.FS) (r rebuild.Report) {
+	o.t.Helper()
+	o.with(disk, func(s *Stopped) (err error) {
+		r, err = s.Report(o.t.Context(), func(int) {})
+		return err
+	})
+	if r.MetadataError != "" {
+		o.t.Fatal(r.MetadataError)
+	}
+	return r
+}
+
+// crashes runs f, and returns the disk as a power loss before each write, or after the last one, could leave it.
+func (o offlineNode) crashes(disk *vfs.Mem, f func(*Stopped) error) (clones []*vfs.Mem) {
+	watched := vfs.NewFault(disk)
+	watched.Watch(func(op vfs.Operation) *vfs.Failure {
+		if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir || op.Kind == vfs.OpRename || op.Kind == vfs.OpRemove {
+			clones = append(clones, disk.CrashClone(vfs.LoseAny, uint64(len(clones))),
+				disk.CrashClone(vfs.LoseNothing, 0))
+		}
+		return nil
+	})
+	o.with(watched, f)
+	return append(clones, disk.CrashClone(vfs.LoseUnsynced, 0))
+}
+
+func TestInterruptedQuorumRecoveryIsSafeAndRepeatable(t *testing.T) {
+	t.Parallel()
+	o, disk, report := newOfflineNode(t)
+	options := RecoverOptions{Reports: []rebuild.Report{report}}
+	run := func(s *Stopped) error {
+		_, _, err := s.Recover(options)
+		return err
+	}
+	outcomes := map[string]int{}
+	clones := o.crashes(disk, run)
+	for i, crashed := range clones {
+		if o.report(crashed).Metadata == nil {
+			t.Fatalf("crash %d: the metadata is gone", i)
+		}
+		outcome := "rejected"
+		n, err := Start(t.Context(), o.c, slog.New(slog.DiscardHandler),
+			Options{FS: crashed.CrashClone(vfs.LoseNothing, 0)})
+		if err == nil {
+			_, kept := n.host.Committed().Topic("orders")
+			if outcome = "old"; n.host.Status().LeaderEpoch > metadata.EpochsPerGeneration {
+				outcome = "new"
+			}
+			if n.Kill(); !kept {
+				t.Fatalf("crash %d: the node started without its topic", i)
+			}
+		} else if !strings.Contains(err.Error(), "run it again") {
+			t.Fatalf("crash %d: %v", i, err)
+		}
+		if outcomes[outcome]++; i == len(clones)-1 && outcome != "new" {
+			t.Errorf("after a complete recovery and a power loss, the state is %s", outcome)
+		}
+
+		o.with(crashed, run)
+		img, problems, err := quorum.Verify(crashed, "/data/__cluster_metadata-0")
+		if err != nil || len(problems) > 0 || img.Epoch() != metadata.EpochsPerGeneration {
+			t.Fatalf("crash %d, repeated: %v, %v", i, problems, err)
+		}
+		p, _ := img.Partition("orders", 0)
+		if own := o.report(crashed).MetadataDirectory; p.Directories[0] != own || own == report.MetadataDirectory {
+			t.Fatalf("crash %d, repeated: the replica is in %s, the directory is %s", i, p.Directories[0], own)
+		}
+	}
+	if len(outcomes) != 3 {
+		t.Errorf("not every outcome occurred: %v", outcomes)
+	}
+}
+
+func TestInterruptedQuorumResetIsRepeatable(t *testing.T) {
+	t.Parallel()
+	o, disk, report := newOfflineNode(t)
+	run := func(s *Stopped) error {
+		_, err := s.Reset(false)
+		return err
+	}
+	for i, crashed := range o.crashes(disk, run) {
+		o.with(crashed, run)
+		after := o.report(crashed)
+		id, _ := quorum.StoredDirectoryID(crashed, "/data")
+		if after.Metadata != nil || id != after.MetadataDirectory || id == report.MetadataDirectory ||
+			len(after.Replicas) != 1 || after.Replicas[0].EndOffset != 10 {
+			t.Fatalf("crash %d, repeated: the voter has directory %s, and the node reports %+v", i, id, after)
+		}
+	}
+}
+
+func TestQuorumDryRunsChangeNothing(t *testing.T) {
+	t.Parallel()
+	o, disk, report := newOfflineNode(t)
+	watched := vfs.NewFault(disk)
+	watched.Trace()
+	o.with(watched, func(s *Stopped) error {
+		if _, _, err := s.Recover(RecoverOptions{Reports: []rebuild.Report{report}, DryRun: true}); err != nil {
+			return err
+		}
+		_, err := s.Reset(true)
+		return err
+	})
+	o.report(watched)
+	for _, op := range watched.Operations() {
+		if !strings.HasSuffix(op, log.LockName) {
+			t.Errorf("the disk was changed: %s", op)
+		}
+	}
+}
