@@ -1,2 +1,3 @@
-// Package docs tests the documentation: it runs the commands of the README and the tutorial, and checks all links.
+// Package docs tests the documentation: it runs the commands of the README, the tutorial and the runbooks, and checks
+// all links.
 package docs
