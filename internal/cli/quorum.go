@@ -76,7 +76,7 @@ and sensitive settings, so keep it private. It is valid until the node starts ag
 					return err
 				}
 				if report.MetadataError != "" {
-					fmt.Fprintf(e.err, "warning: the metadata is unreadable: %s\n", display.OneLine(report.MetadataError))
+					fmt.Fprintln(e.err, "warning: the metadata is unreadable:", display.OneLine(report.MetadataError))
 				}
 				return e.json(report)
 			})

@@ -109,6 +109,9 @@ func (c *Controller) Image() *metadata.Image { return c.img }
 // Committed returns the latest committed metadata, excluding any open metadata transaction (KIP-868).
 func (c *Controller) Committed() *metadata.Image { return c.committed.Stable() }
 
+// CommittedInTransaction reports whether the committed log ends within a metadata transaction.
+func (c *Controller) CommittedInTransaction() bool { return c.committed.InTransaction() }
+
 // Replay applies the batch that spans offset to lastOffset. For a control batch, recs is empty and only the offset
 // advances. An error means that the log is inconsistent, and is fatal.
 func (c *Controller) Replay(offset, lastOffset int64, epoch int32, recs []metadata.Record) error {

@@ -73,7 +73,8 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 			continue // flushed segments are never truncated
 		}
 		next := bases[i+1]
-		hole := r.recoveryPoints != nil && next > max(tail.EndOffset, r.cleanedTo[tp]) && !overflows(tail.EndOffset, next)
+		hole := r.recoveryPoints != nil && next > max(tail.EndOffset, r.cleanedTo[tp]) &&
+			!overflows(tail.EndOffset, next)
 		if err != nil || hole { // see loader.holeAfter
 			break
 		}

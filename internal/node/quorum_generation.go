@@ -56,7 +56,8 @@ func (n *Node) checkGeneration(image *metadata.Image, delta *metadata.Delta) err
 	}
 	n.minQuorumEpoch = start
 	ledger.Record(n.logger, ledger.Entry{
-		Reason: ledger.QuorumRecovered, Cause: fmt.Sprint("quorum epoch ", start), Info: ledger.BrokerInfo{Broker: n.id},
+		Reason: ledger.QuorumRecovered, Cause: fmt.Sprint("quorum epoch ", start),
+		Info: ledger.BrokerInfo{Broker: n.id},
 	})
 	if delta == nil && n.broker.Image().Offset() >= 0 {
 		return errors.New("the quorum was replaced by `stele quorum recover` while this broker was running: " +

@@ -123,7 +123,7 @@ func (s *Stopped) reportReplicas(
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("reading the replica in %s: %w; move it out of the log directory to give it up", path, err)
+			return fmt.Errorf("reading the replica in %s: %w; move the directory away to give it up", path, err)
 		}
 		r.Replicas = append(r.Replicas, rebuild.Replica{
 			Topic: tp.Topic, TopicID: topicID, Partition: tp.Partition, Directory: id, EndOffset: tail.EndOffset,
@@ -144,7 +144,9 @@ func topicDefaults(c *config.Broker) map[string]rebuild.TopicDefaults {
 			for _, setting := range topic.Configs {
 				configs[setting.Name] = *setting.Value
 			}
-			all[name] = rebuild.TopicDefaults{Partitions: topic.NumPartitions, ReplicationFactor: factor, Configs: configs}
+			all[name] = rebuild.TopicDefaults{
+				Partitions: topic.NumPartitions, ReplicationFactor: factor, Configs: configs,
+			}
 		}
 	}
 	return all
@@ -205,7 +207,7 @@ func (s *Stopped) Reset(dryRun bool) (backup string, err error) {
 	}
 	epoch := quorum.StoredEpoch(n.fs, n.plan.MetadataDir)
 	if epoch > 0 && epoch == metadata.GenerationStart(epoch) && quorum.SoleVoter(n.fs, n.plan.MetadataDir) {
-		return "", fmt.Errorf("node %d holds the recovered quorum: start it, and reset only the other controllers", n.id)
+		return "", fmt.Errorf("node %d holds the recovered quorum: reset only the other controllers", n.id)
 	}
 	if dryRun {
 		return "", nil

@@ -313,11 +313,10 @@ func (c *Core) maintain(now time.Time) error {
 	if err := errors.Join(c.snapshotter.checkDir(now), c.snapshotter.sweep(now)); err != nil {
 		return err
 	}
-	img := c.machine.controller.Image()
-	// The controller's image matches the applied log only when no proposal is in flight.
-	quiet := c.machine.replayed == c.node.applied.EndOffset && !img.InTransaction()
-	if quiet && c.snapshotter.due(now) && c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset {
-		c.snapshotter.begin(img, c.node.applied, c.node.membership, c.node.voters, now)
+	// Do not wait for proposals in flight: they may need the vote of a new voter, which needs this snapshot first.
+	if !c.machine.controller.CommittedInTransaction() && c.snapshotter.due(now) &&
+		c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset {
+		c.snapshotter.begin(c.Committed(), c.node.applied, c.node.membership, c.node.voters, now)
 	}
 	return nil
 }

@@ -134,7 +134,9 @@ func (p *planner) warn(format string, args ...any) {
 
 // readReports validates the reports, and returns the newest copy of the metadata.
 func (p *planner) readReports() (source *metadata.Copy, err error) {
-	p.Reports = slices.SortedFunc(slices.Values(p.Reports), func(a, b Report) int { return cmp.Compare(a.Node, b.Node) })
+	p.Reports = slices.SortedFunc(slices.Values(p.Reports), func(a, b Report) int {
+		return cmp.Compare(a.Node, b.Node)
+	})
 	p.reports = map[int32]*Report{}
 	var lastRecord int64
 	for i := range p.Reports {

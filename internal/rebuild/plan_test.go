@@ -115,7 +115,8 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 			p, _ := img.Partition("orders", 0)
 			if !slices.Equal(p.Replicas, c.replicas) || !slices.Equal(p.ISR, []int32{c.isr}) ||
 				p.Leader != metadata.NoLeader || plan.Partitions[0].State != c.state {
-				t.Errorf("got %+v, %s; want replicas %v, ISR %d, %s", p, plan.Partitions[0].State, c.replicas, c.isr, c.state)
+				t.Errorf("got %+v, %s; want replicas %v, ISR %d, %s", p, plan.Partitions[0].State,
+					c.replicas, c.isr, c.state)
 			}
 			// A disk that is replaced after the report must not lead.
 			want := directory(c.isr)

@@ -175,8 +175,9 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 func (p *planner) createTopic(name string, id kafka.UUID, broker, partitions int32) TopicDefaults {
 	p.add(&metadata.TopicRecord{Name: name, TopicID: id})
 	defaults, internal := p.reports[broker].TopicDefaults[name]
-	// The partition count of an internal topic locates its keys. The report may have been made with other settings than
-	// the broker ran with, so they count only if lost brokers explain the difference: placement rotates over the brokers.
+	// The partition count of an internal topic locates its keys. The report may have been made with other settings
+	// than the broker ran with, so they count only if lost brokers explain the difference. Placement rotates over the
+	// brokers, so each lost one hides about one of the last partitions.
 	if missing := int(defaults.Partitions - partitions); internal && (missing < 0 || missing > len(p.lostBrokers())) {
 		p.warn("topic %s was created with the %s on the disks, although broker %d is configured for %d", name,
 			display.Plural(int(partitions), "partition"), broker, defaults.Partitions)
@@ -187,7 +188,8 @@ func (p *planner) createTopic(name string, id kafka.UUID, broker, partitions int
 		// The topic's own settings are unknown, and the cluster's defaults could delete its records.
 		defaults.Configs = map[string]string{"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 		p.warn("topic %s is on the disks but not in the metadata; it was created with %s and unlimited retention: "+
-			"check its partition count, replicas, settings and ACLs", name, display.Plural(int(partitions), "partition"))
+			"check its partition count, replicas, settings and ACLs", name,
+			display.Plural(int(partitions), "partition"))
 	}
 	for _, key := range slices.Sorted(maps.Keys(defaults.Configs)) {
 		p.setConfig(name, key, defaults.Configs[key])
