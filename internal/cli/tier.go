@@ -27,14 +27,14 @@ import (
 func newTier(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "tier",
-		Short: "Show the state of tiered storage, verify the store, restore from it",
+		Short: "Show the state of tiered storage, verify or repair the store, restore from it",
 		Example: `  stele tier status
   stele tier verify orders
   stele tier restore --all --dry-run`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e))
+	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e), newTierRepair(e))
 	return cmd
 }
 
