@@ -55,10 +55,9 @@ func TestDocumentedCommandsPrintTheDocumentedOutput(t *testing.T) {
 		t.Run(page, func(t *testing.T) {
 			dir := startNode(t)
 			var steps []string
-			for _, block := range harness.CodeBlocks(t, filepath.Join(root, page), "") {
-				if block.Language == "console" {
-					steps = append(steps, strings.Split("\n"+block.Text, "\n$ ")[1:]...)
-				}
+			for _, block := range strings.Split(read(t, filepath.Join(root, page)), "```console")[1:] {
+				block, _, _ = strings.Cut(block, "```")
+				steps = append(steps, strings.Split(block, "\n$ ")[1:]...)
 			}
 			if len(steps) == 0 {
 				t.Fatal("the page has no commands")
