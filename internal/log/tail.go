@@ -1,0 +1,116 @@
+package log
+
+import (
+	"errors"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// Tail describes the end of a closed log, as recovery would find it.
+type Tail struct {
+	EndOffset int64
+	// LastEpoch is the leader epoch of the last record, even if that was deleted, or -1 if unknown.
+	LastEpoch int32
+	// Remote is set if some records are only in remote storage.
+	Remote bool
+}
+
+// TailReader finds the ends of the logs in a closed log directory, without modifying it.
+type TailReader struct {
+	fs vfs.FS
+	// recoveryPoints is nil if the checkpoint is missing.
+	recoveryPoints, cleanedTo map[kafka.TopicPartition]int64
+}
+
+// NewTailReader reads the checkpoints of a log directory. Without them, every log is scanned from its start.
+func NewTailReader(fsys vfs.FS, logDir string) TailReader {
+	read := func(name string) map[kafka.TopicPartition]int64 {
+		data, err := vfs.ReadFile(fsys, filepath.Join(logDir, name))
+		if err != nil {
+			return nil
+		}
+		offsets := map[kafka.TopicPartition]int64{}
+		if parsed, err := parseCheckpoint(data); err == nil {
+			maps.Copy(offsets, parsed)
+		}
+		return offsets
+	}
+	return TailReader{fsys, read(RecoveryPointCheckpoint), read(CleanerCheckpoint)}
+}
+
+// Read returns the tail of partition tp in dir. Like recovery, it verifies the batches from the recovery point on, and
+// stops at the first one that is incomplete, corrupt or missing.
+func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
+	fsys, recoveryPoint := r.fs, r.recoveryPoints[tp]
+	names, err := fileNames(fsys, dir)
+	if err != nil {
+		return Tail{}, err
+	}
+	tail := Tail{LastEpoch: -1, Remote: slices.Contains(names, remoteMarker)}
+	var bases []int64
+	for _, name := range names {
+		if base, ok := fileOffset(name); ok && name == logName(base) {
+			bases = append(bases, base)
+		}
+	}
+	for i, base := range bases {
+		if i+1 < len(bases) && bases[i+1] < recoveryPoint {
+			continue
+		}
+		tail.EndOffset = max(tail.EndOffset, base)
+		err := tail.scan(fsys, dir, base, recoveryPoint)
+		if err != nil && !errors.Is(err, errTorn) {
+			return Tail{}, err
+		}
+		if i+1 == len(bases) || bases[i+1] <= recoveryPoint {
+			continue // flushed segments are never truncated
+		}
+		next := bases[i+1]
+		hole := r.recoveryPoints != nil && next > max(tail.EndOffset, r.cleanedTo[tp]) &&
+			!overflows(tail.EndOffset, next)
+		if err != nil || hole { // see loader.holeAfter
+			break
+		}
+	}
+	if tail.LastEpoch >= 0 {
+		return tail, nil
+	}
+	// A missing or corrupt checkpoint leaves the epoch unknown.
+	if epochs, err := epoch.Read(fsys, filepath.Join(dir, epoch.CheckpointName)); err == nil && tail.EndOffset > 0 {
+		if last, ok := epochs.ForOffset(tail.EndOffset); ok {
+			tail.LastEpoch = last
+		}
+	}
+	return tail, nil
+}
+
+// scan advances the tail over a segment's batches, beginning with one below from if there is any.
+func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64) error {
+	f, err := fsys.OpenFile(filepath.Join(dir, logName(base)), os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	size, err := f.Size()
+	if err != nil {
+		return err
+	}
+	s := &batchScanner{file: f, end: size, pos: positionBelow(fsys, f, dir, base, from, size)}
+	for {
+		b, err := s.next()
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		t.EndOffset, t.LastEpoch = b.NextOffset(), b.PartitionLeaderEpoch()
+	}
+}
