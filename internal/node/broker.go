@@ -232,9 +232,10 @@ func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image,
 func (n *Node) followOptions() broker.FollowOptions {
 	return broker.FollowOptions{
 		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"),
-		MinBytes:         int32(n.config.Int("replica.fetch.min.bytes")),
+		// With 0 for either limit a leader responds at once, and an idle follower would fetch in a busy loop.
+		MinBytes:         max(1, int32(n.config.Int("replica.fetch.min.bytes"))),
 		MaxBytes:         int32(n.config.Int("replica.fetch.max.bytes")),
-		ResponseMaxBytes: int32(n.config.Int("replica.fetch.response.max.bytes")),
+		ResponseMaxBytes: max(1, int32(n.config.Int("replica.fetch.response.max.bytes"))),
 		SocketTimeout:    n.config.Duration("replica.socket.timeout.ms"),
 		ReceiveBuffer:    n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
 	}
