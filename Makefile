@@ -18,7 +18,7 @@ NO_RACE ?= /test/(docs|node|golden|replication|lint|settings|sim|sim/control)$$
 # Seeds per simulator under the race detector; empty for the defaults of the tests.
 RACE_SEEDS ?= 1
 
-SIMULATORS := sim-cluster sim-tier sim-control sim-consumer sim-storage sim-txn sim-group
+SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross dist run test race lint vulncheck interop differential sim $(SIMULATORS) chaos mutants soak
@@ -84,9 +84,8 @@ sim-storage:
 sim-control:
 	$(call simulate,30,./test/sim/control,ControlSim$$)
 sim-cluster:
-	$(call simulate,6,./test/sim/cluster,TestClusterSim)
-sim-tier:
-	$(call simulate,25,./test/sim/cluster,TestTierSim)
+	SEEDS=$$((($(SEEDS) + 2) / 3)) REPLAYS=$$((($(SEEDS) + 29) / 30)) \
+		$(GO) run ./test/sim/replay -timeout 6h -v -run TestClusterSim
 sim-consumer:
 	$(call simulate,10,./test/sim/cluster,TestConsumerModel)
 

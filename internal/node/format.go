@@ -104,6 +104,7 @@ type FormatOptions struct {
 	Standalone      bool           // make this controller the only initial voter of a dynamic quorum (KIP-853)
 	// ScramCredentials are the first users of a new cluster; see authn.ParseScramCredential. Only controllers store them.
 	ScramCredentials []string
+	FS               vfs.FS // nil for the operating system's
 }
 
 // ErrFormatOptions is wrapped by errors for FormatOptions that contradict the node's settings.
@@ -112,7 +113,7 @@ var ErrFormatOptions = errors.New("invalid option")
 // Format formats the node's missing or empty directories, as its first start would, and returns them with the cluster
 // ID.
 func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster string, err error) {
-	opts := Options{}.withDefaults()
+	opts := Options{FS: o.FS}.withDefaults()
 	n := &Node{
 		config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")),
 		readiness: telemetry.NewReadiness(), standalone: o.Standalone,

@@ -158,11 +158,7 @@ func (m mutant) check() error {
 		cmd := goTest("-overlay", m.overlay, "-timeout=5m", pkg) // some mutants make a test hang
 		if pkg == "./test/sim/cluster" {
 			// The default seeds are too few for rare faults. -failfast stops at the first failing seed.
-			filter := "-skip=^TestConsumer|^TestTierSim"
-			if strings.HasPrefix(m.name, "tier-") {
-				filter = "-run=^TestTierSim" // the other simulators have no tiered topics
-			}
-			cmd = goTest("-overlay", m.overlay, "-timeout=1h", filter, pkg)
+			cmd = goTest("-overlay", m.overlay, "-timeout=1h", "-run=^TestClusterSim$", pkg)
 			cmd.Env = append(cmd.Env, "SEEDS=200")
 		}
 		output, err := cmd.CombinedOutput()

@@ -2,24 +2,26 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/quorum"
 )
 
 // admin continuously reassigns replicas, elects leaders, recreates topics and deletes records.
-type admin struct {
-	*client
-	moved, elected, unclean, recreated, deleted int
-}
+type admin struct{ *client }
 
 func (a *admin) run(ctx context.Context) {
 	defer a.close()
-	for a.rest(ctx, 3*time.Second) {
+	for a.step(ctx, 3*time.Second) {
 		k := a.w.kinds[a.rng.IntN(len(a.w.kinds))]
-		switch n := a.rng.IntN(32); {
+		switch n := a.rng.IntN(35); {
+		case !a.w.reassignment && (n < 6 || n >= 16 && n < 18):
 		case n < 6:
 			a.reassign(ctx, k)
 		case n < 10:
@@ -29,7 +31,7 @@ func (a *admin) run(ctx context.Context) {
 				a.elect(ctx, k, 1)
 			}
 		case n < 16:
-			a.deleteRecords(ctx, a.w.kinds[1+2*a.rng.IntN(2)])
+			a.deleteRecords(ctx, a.w.kinds[pick(a.rng, events, scratch)])
 		case n < 18:
 			a.deleteAndElect(ctx)
 		case n < 19:
@@ -40,10 +42,70 @@ func (a *admin) run(ctx context.Context) {
 			a.moveOnIsolatedLeader(ctx)
 		case n < 29:
 			a.reconfigure(ctx)
-		default:
+		case n < 32:
 			a.giveUpWipedLeaders(ctx)
+		case a.w.voterChanges:
+			a.changeVoter(ctx, a.anyNode())
 		}
 	}
+}
+
+// changeVoter adds a controller to the quorum, or removes it if at least two other voters remain.
+func (a *admin) changeVoter(ctx context.Context, id int) {
+	n := a.w.hosts[a.anyNode()-1].node()
+	if n == nil || n.Quorum() == nil {
+		return
+	}
+	voters := n.Quorum().Status().Voters
+	i := slices.IndexFunc(voters, func(v quorum.Voter) bool { return int(v.VoterID) == id })
+	if i < 0 {
+		a.w.lines.logf("add voter %d: %v", id, a.addVoter(ctx, id))
+	} else if len(voters) > 2 {
+		req := &kmsg.RemoveRaftVoterRequest{
+			ClusterID: new(clusterID), VoterID: int32(id), VoterDirectoryID: voters[i].VoterDirectoryID,
+		}
+		resp, err := a.request(ctx, a.anyNode(), 6*time.Second, req)
+		if err == nil {
+			if err = kerr.ErrorForCode(resp.(*kmsg.RemoveRaftVoterResponse).ErrorCode); err == nil {
+				a.w.coverage.hit("admin: voter removed")
+			}
+		}
+		a.w.lines.logf("remove voter %d: %v", id, err)
+	}
+}
+
+func (a *admin) addVoter(ctx context.Context, id int) error {
+	n := a.w.hosts[id-1].node()
+	if n == nil {
+		return fmt.Errorf("node %d is down", id)
+	}
+	req := &kmsg.AddRaftVoterRequest{
+		ClusterID: new(clusterID), TimeoutMillis: 5000, VoterID: int32(id), VoterDirectoryID: n.Identity().DirectoryID,
+		Listeners:        []kmsg.AddRaftVoterRequestListener{{Name: "CONTROLLER", Host: fmt.Sprint("n", id), Port: 9093}},
+		AckWhenCommitted: true,
+	}
+	resp, err := a.request(ctx, a.anyNode(), 6*time.Second, req)
+	if err != nil {
+		return err
+	}
+	if err = kerr.ErrorForCode(resp.(*kmsg.AddRaftVoterResponse).ErrorCode); err == nil {
+		a.w.coverage.hit("admin: voter added")
+	} else if errors.Is(err, kerr.DuplicateVoter) {
+		return nil
+	}
+	return err
+}
+
+// downgrade sets a feature to level 0.
+func (a *admin) downgrade(ctx context.Context, feature string) error {
+	req := &kmsg.UpdateFeaturesRequest{
+		TimeoutMillis: 3000, FeatureUpdates: []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: feature, UpgradeType: 2}},
+	}
+	resp, err := a.request(ctx, a.anyNode(), 5*time.Second, req)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.UpdateFeaturesResponse).ErrorCode)
 }
 
 // moveToDirectory moves a replica to the broker's other log directory, and sometimes cancels the move.
@@ -63,9 +125,9 @@ func (a *admin) moveToDirectory(ctx context.Context, node int, k *topicKind, par
 // moveOnIsolatedLeader starts a slow directory move on a leader that only clients can reach. The future replica copies
 // records that are truncated and replaced between two of its fetches.
 func (a *admin) moveOnIsolatedLeader(ctx context.Context) {
-	k := a.w.kinds[1]
-	a.set(ctx, "", moveRate, "25")
-	defer a.set(ctx, "", moveRate, "1000000")
+	k := a.w.kinds[events]
+	_ = a.set(ctx, "", moveRate, "25")
+	defer func() { _ = a.set(ctx, "", moveRate, "1000000") }()
 	a.deleteFrom(ctx, k, 0)
 	_, leader := a.w.replicasOf(k.name, 0)
 	if leader < 1 {
@@ -95,11 +157,13 @@ func (a *admin) reconfigure(ctx context.Context) {
 		{"", moveRate, []string{"5000", "1000000"}},
 	}
 	s := settings[a.rng.IntN(len(settings))]
-	a.set(ctx, s.topic, s.name, s.values[a.rng.IntN(len(s.values))])
+	if s.topic == "" || !a.w.lossless {
+		_ = a.set(ctx, s.topic, s.name, pick(a.rng, s.values...))
+	}
 }
 
 // set changes a setting of a topic, or with "" of all brokers.
-func (a *admin) set(ctx context.Context, topic, name, value string) {
+func (a *admin) set(ctx context.Context, topic, name, value string) error {
 	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic,
 		ResourceName: topic,
 		Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: name, Value: &value}}}
@@ -108,8 +172,12 @@ func (a *admin) set(ctx context.Context, topic, name, value string) {
 	}
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = append(req.Resources, resource)
-	a.w.lines.logf("%s %s is to be %s", topic, name, value)
-	_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
+	a.w.lines.logf("set %s=%s on %q", name, value, topic)
+	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode)
 }
 
 // giveUpWipedLeaders requests unclean elections for partitions whose in-sync replicas have all lost their disks. Only an
@@ -129,7 +197,7 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 		}
 	}
 	a.w.mu.Unlock()
-	if len(req.Topics) > 0 {
+	if len(req.Topics) > 0 && !a.w.lossless {
 		_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
 	}
 }
@@ -154,7 +222,7 @@ func (a *admin) reassign(ctx context.Context, k *topicKind) {
 	}
 	if r := resp.(*kmsg.AlterPartitionAssignmentsResponse); r.ErrorCode == 0 && len(r.Topics) == 1 &&
 		len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
-		a.moved++
+		a.w.coverage.hit("admin: reassignment")
 		a.w.lines.logf("%s-%d is moved to %v", k.name, p.Partition, p.Replicas)
 	}
 }
@@ -166,15 +234,7 @@ func (a *admin) elect(ctx context.Context, k *topicKind, kind int8) {
 	t := kmsg.NewElectLeadersRequestTopic()
 	t.Topic, t.Partitions = k.name, []int32{int32(a.rng.IntN(k.partitions))}
 	req.Topics = append(req.Topics, t)
-	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
-	if err != nil || resp.(*kmsg.ElectLeadersResponse).ErrorCode != 0 {
-		return
-	}
-	if kind == 0 {
-		a.elected++
-	} else {
-		a.unclean++
-	}
+	_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
 }
 
 // deleteRecords deletes committed records from a topic that allows it.
@@ -185,7 +245,7 @@ func (a *admin) deleteRecords(ctx context.Context, k *topicKind) {
 // deleteAndElect deletes records while a follower lags and then elects it, so that the leader has the lowest log start
 // offset.
 func (a *admin) deleteAndElect(ctx context.Context) {
-	k := a.w.kinds[1]
+	k := a.w.kinds[events]
 	partition := a.rng.IntN(k.partitions)
 	replicas, leader := a.w.replicasOf(k.name, int32(partition))
 	if len(replicas) < 3 || leader < 1 {
@@ -241,14 +301,14 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	if r := resp.(*kmsg.DeleteRecordsResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 &&
 		r.Topics[0].Partitions[0].ErrorCode == 0 {
-		a.deleted++
+		a.w.coverage.hit("admin: records deleted")
 		a.w.lines.logf("records of %s are deleted up to %d", k.name, r.Topics[0].Partitions[0].LowWatermark)
 	}
 }
 
 // recreate deletes the volatile topic, and makes another of its name.
 func (a *admin) recreate(ctx context.Context) {
-	k := a.w.kinds[3]
+	k := a.w.kinds[scratch]
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TimeoutMillis = 3000
 	t := kmsg.NewDeleteTopicsRequestTopic()
@@ -256,7 +316,7 @@ func (a *admin) recreate(ctx context.Context) {
 	req.Topics, req.TopicNames = append(req.Topics, t), []string{k.name}
 	if resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req); err == nil {
 		if r := resp.(*kmsg.DeleteTopicsResponse); len(r.Topics) == 1 && r.Topics[0].ErrorCode == 0 {
-			a.recreated++
+			a.w.coverage.hit("admin: topic recreated")
 			a.w.lines.logf("%s is deleted", k.name)
 		}
 	}

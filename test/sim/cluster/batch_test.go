@@ -9,50 +9,73 @@ import (
 
 // This file implements the record batch format independently of the code under test.
 
-const batchHeader = 61
+const (
+	batchHeader      = 61
+	transactionalBit = 0x10
+	controlBit       = 0x20
+)
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// buildBatch makes a batch of one record for each id, whose value begins with it.
+// idHeader holds the id of a tombstone.
+const idHeader = "id"
+
+// buildBatch returns a batch with one record without a key for each id.
 func buildBatch(ids []uint64, producer int64, epoch int16, sequence int32, timestamp int64) []byte {
-	b := make([]byte, batchHeader, batchHeader+32*len(ids))
-	for i, id := range ids {
-		var body []byte
-		body = append(body, 0)                         // attributes
-		body = binary.AppendVarint(body, 0)            // timestamp delta
-		body = binary.AppendVarint(body, int64(i))     // offset delta
-		body = binary.AppendVarint(body, -1)           // no key
-		body = binary.AppendVarint(body, 16)           // value
-		body = binary.BigEndian.AppendUint64(body, id) //
-		body = append(body, "........"...)             //
-		body = binary.AppendVarint(body, 0)            // no headers
-		b = binary.AppendVarint(b, int64(len(body)))   //
-		b = append(b, body...)                         //
+	var records []*write
+	for _, id := range ids {
+		records = append(records, &write{id: id})
+	}
+	return encodeBatch(records, producer, epoch, sequence, timestamp)
+}
+
+// encodeBatch returns a batch whose values begin with the records' ids.
+func encodeBatch(records []*write, producer int64, epoch int16, sequence int32, timestamp int64) []byte {
+	field := func(to []byte, value string) []byte {
+		if value == "" {
+			return binary.AppendVarint(to, -1)
+		}
+		return append(binary.AppendVarint(to, int64(len(value))), value...)
+	}
+	b := make([]byte, batchHeader, batchHeader+32*len(records))
+	for i, r := range records {
+		id := string(binary.BigEndian.AppendUint64(nil, r.id))
+		body := field(binary.AppendVarint([]byte{0, 0}, int64(i)), r.key) // after the attributes and timestamp delta
+		if r.tombstone {
+			body = field(field(binary.AppendVarint(field(body, ""), 1), idHeader), id)
+		} else {
+			body = binary.AppendVarint(field(body, id+"........"), 0)
+		}
+		b = field(b, string(body))
+	}
+	if records[0].txn != nil {
+		b[22] = transactionalBit
 	}
 	be := binary.BigEndian
 	be.PutUint32(b[8:], uint32(len(b)-12))
 	be.PutUint32(b[12:], ^uint32(0)) // leader epoch, set by the leader
 	b[16] = 2
-	be.PutUint32(b[23:], uint32(len(ids)-1))
+	be.PutUint32(b[23:], uint32(len(records)-1))
 	be.PutUint64(b[27:], uint64(timestamp))
 	be.PutUint64(b[35:], uint64(timestamp))
 	be.PutUint64(b[43:], uint64(producer))
 	be.PutUint16(b[51:], uint16(epoch))
 	be.PutUint32(b[53:], uint32(sequence))
-	be.PutUint32(b[57:], uint32(len(ids)))
+	be.PutUint32(b[57:], uint32(len(records)))
 	be.PutUint32(b[17:], crc32.Checksum(b[21:], castagnoli))
 	return b
 }
 
 // readBatch is a batch as it was read, and its records' ids.
 type readBatch struct {
-	base, last int64
-	epoch      int32
-	crc        uint32
-	size       int
-	control    bool
-	written    time.Time // by the producer's clock
-	records    []readRecord
+	base, last             int64
+	epoch                  int32
+	crc                    uint32
+	size                   int
+	producer               int64
+	control, transactional bool
+	written                time.Time // by the producer's clock
+	records                []readRecord
 }
 
 type readRecord struct {
@@ -85,7 +108,8 @@ func readBatches(raw []byte, ids bool, each func(*readBatch) error) error {
 			return fmt.Errorf("batch at offset %d: checksum %08x, bytes have %08x", b.base, b.crc, sum)
 		}
 		attributes := be.Uint16(one[21:])
-		b.control = attributes&0x20 != 0
+		b.control, b.transactional = attributes&controlBit != 0, attributes&transactionalBit != 0
+		b.producer = int64(be.Uint64(one[43:]))
 		if attributes&7 != 0 {
 			return fmt.Errorf("batch at offset %d is compressed", b.base)
 		}
@@ -137,6 +161,8 @@ func (b *readBatch) read(p []byte, count int, ids bool) error {
 		}
 		if ids && len(r.value) >= 8 {
 			r.id = binary.BigEndian.Uint64(r.value)
+		} else if ids && r.value == nil {
+			r.id = binary.BigEndian.Uint64(p[len(p)-8:]) // the value of idHeader
 		} else {
 			r.id = hashOf(r.key, r.value)
 		}

@@ -15,9 +15,6 @@ type checker struct {
 	truth   map[recordKey]known
 	mirrors map[mirrorKey]*mirror
 	buffer  []byte
-
-	truncations, looks int
-	lost, lostByPower  int // records lost to unclean elections, and to power loss on all replicas
 }
 
 // recordKey identifies a record that must be identical on all replicas (P4, P7).
@@ -58,6 +55,8 @@ type entry struct {
 	id     uint64
 	crc    uint32
 	epoch  int32
+	// control is set for a transaction marker, whose id is not unique.
+	control bool
 }
 
 // evidence is a record that must not be lost, because it was acknowledged with acks=all or consumed.
@@ -97,7 +96,6 @@ func (m *mirror) at(offset int64) (entry, bool) {
 
 // check verifies the new records in all logs, or all records if whole is set.
 func (j *checker) check(whole bool) error {
-	j.looks++
 	for key := range j.mirrors {
 		if key.l.h.now() != key.l || key.p.topic.deleted {
 			delete(j.mirrors, key)
@@ -168,7 +166,13 @@ func (j *checker) read(
 	if !(pos.LogStart <= pos.HighWatermark && pos.LastStable <= pos.HighWatermark && pos.HighWatermark <= pos.End) {
 		return nil, pos, fmt.Errorf("P2: %+v", pos)
 	}
-	tiered := j.w.remote != nil && p.topic.kind != nil
+	if j.w.compacts(p) {
+		if whole {
+			return m, pos, j.readCompacted(p, one)
+		}
+		return m, pos, nil
+	}
+	tiered := j.w.tiers(p)
 	if tiered {
 		if err := j.w.remote.checkReplica(p, pos); err != nil {
 			return nil, pos, err
@@ -196,7 +200,7 @@ func (j *checker) read(
 		m.entries = m.entries[:n-1]
 	}
 	if len(m.entries) < had {
-		j.truncations++
+		j.w.coverage.hit("truncations of a replica")
 	}
 	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
 	// An empty follower returns to its leader's log start offset.
@@ -227,6 +231,38 @@ func (j *checker) read(
 			return j.take(m, p, b)
 		}); err != nil {
 			return nil, pos, err
+		}
+	}
+}
+
+// readCompacted checks P1 and P4 on a log that has gaps and whose batches are rewritten.
+func (j *checker) readCompacted(p *partitionState, one *replica.Partition) error {
+	last := entry{offset: -1}
+	for next := one.Positions().LogStart; ; {
+		raw, err := one.ReadLog(next, j.space())
+		if err != nil || len(raw) == 0 {
+			return nil // an error means that the log was truncated, closed or moved meanwhile
+		}
+		err = readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
+			if b.base > next || b.last-b.base >= int64(len(b.records)) {
+				j.w.coverage.hit("compaction: gaps read")
+			}
+			next = b.last + 1
+			for _, r := range b.records {
+				at := recordKey{p, r.offset, b.epoch}
+				if r.offset <= last.offset || b.epoch < last.epoch {
+					return fmt.Errorf("P1: offset %d of epoch %d follows offset %d of epoch %d", r.offset, b.epoch,
+						last.offset, last.epoch)
+				}
+				if old, seen := j.truth[at]; seen && old.id != r.id {
+					return fmt.Errorf("P4: offset %d of epoch %d holds record %x, not %x", r.offset, b.epoch, r.id, old.id)
+				}
+				j.truth[at], last = known{id: r.id}, entry{offset: r.offset, epoch: b.epoch}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
 		}
 	}
 }
@@ -262,7 +298,7 @@ func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 		if r.offset < m.end() {
 			continue // the batch began below the log start, or is known
 		}
-		e := entry{offset: r.offset, id: r.id, crc: b.crc, epoch: b.epoch}
+		e := entry{offset: r.offset, id: r.id, crc: b.crc, epoch: b.epoch, control: b.control}
 		k := known{
 			id: e.id, crc: e.crc, before: -1, beforeIn: -1, broker: m.l.h.id, brokerRun: m.l.number,
 			begins: len(m.entries) == 0,
@@ -356,13 +392,13 @@ func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw
 	if epoch <= v.high {
 		return nil // an older leader, whose log may still be truncated
 	}
-	if p.uncleanBetween(v.low, epoch) {
-		j.lost++
+	if j.w.uncleanSince(p, v.low, epoch) {
+		j.w.coverage.hit("records: lost in unclean elections")
 		v.what = ""
 		return nil
 	}
 	if j.w.allLost(p, v) {
-		j.lostByPower++
+		j.w.coverage.hit("records: lost by the whole ISR")
 		v.what = ""
 		return nil
 	}

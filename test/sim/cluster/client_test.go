@@ -17,14 +17,18 @@ import (
 
 // client holds connections and cached metadata. It is not safe for concurrent use.
 type client struct {
-	w     *world
-	name  string
-	rng   *rand.Rand
-	net   *simnet.Host
-	conns map[int]*wire.Conn
-	known map[string]*knownTopic
-	stale bool // known needs a refresh
-	coord int  // the group coordinator, 0 unknown
+	w      *world
+	name   string
+	number uint64
+	steps  uint64
+	rng    *rand.Rand // see step
+	net    *simnet.Host
+	conns  map[int]*wire.Conn
+	known  map[string]*knownTopic
+	stale  bool // known needs a refresh
+	coord  int  // the group coordinator, 0 unknown
+	// versions has the request versions to use instead of the latest.
+	versions map[kmsg.Key]int16
 }
 
 type knownTopic struct {
@@ -39,8 +43,8 @@ type knownPartition struct {
 
 func (w *world) newClient(name string, number uint64) *client {
 	return &client{
-		w: w, name: name, rng: rand.New(rand.NewPCG(w.seed, 0xc11e<<16|number)), net: w.net.Attach(clientHost),
-		conns: map[int]*wire.Conn{}, stale: true,
+		w: w, name: name, number: number, rng: rand.New(rand.NewPCG(w.seed, number<<32)),
+		net: w.net.Attach(clientHost), conns: map[int]*wire.Conn{}, stale: true,
 	}
 }
 
@@ -50,9 +54,21 @@ func (c *client) close() {
 	}
 }
 
-// rest waits up to twice d; false when the load ends.
+// step starts the client's next operation after a pause, or returns false when ctx is done. Each step has its own
+// random numbers, so that retries cannot change the later operations.
+func (c *client) step(ctx context.Context, pause time.Duration) bool {
+	c.steps++
+	c.rng = rand.New(rand.NewPCG(c.w.seed, c.number<<32|c.steps))
+	return c.rest(ctx, pause)
+}
+
+// rest waits for about d, or returns false when ctx is done.
 func (c *client) rest(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d/4 + time.Duration(c.rng.Int64N(int64(2*d))))
+	return sleep(ctx, d/4+time.Duration(c.rng.Int64N(int64(2*d))))
+}
+
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -66,7 +82,6 @@ func (c *client) rest(ctx context.Context, d time.Duration) bool {
 func (c *client) request(
 	ctx context.Context, node int, timeout time.Duration, req kmsg.Request,
 ) (kmsg.Response, error) {
-	c.w.ops.Add(1)
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn := c.conns[node]
@@ -86,7 +101,11 @@ func (c *client) request(
 		}
 		c.conns[node] = conn
 	}
-	resp, err := conn.Request(limited, req)
+	version, pinned := c.versions[kmsg.Key(req.Key())]
+	if !pinned {
+		version = -1
+	}
+	resp, err := conn.RequestVersion(limited, req, version)
 	if err != nil {
 		conn.Close()
 		delete(c.conns, node)
@@ -95,6 +114,19 @@ func (c *client) request(
 }
 
 func (c *client) anyNode() int { return 1 + c.rng.IntN(len(c.w.hosts)) }
+
+// findCoordinator returns the node that coordinates a key, or 0.
+func (c *client) findCoordinator(ctx context.Context, keyType int8, key string) int {
+	req := &kmsg.FindCoordinatorRequest{CoordinatorType: keyType, CoordinatorKeys: []string{key}}
+	resp, err := c.request(ctx, c.anyNode(), 4*time.Second, req)
+	if err != nil {
+		return 0
+	}
+	if found := resp.(*kmsg.FindCoordinatorResponse).Coordinators[0]; found.ErrorCode == 0 {
+		return int(found.NodeID)
+	}
+	return 0
+}
 
 var errNoLeader = errors.New("no leader is known")
 
@@ -156,25 +188,22 @@ type producer struct {
 	kind       *topicKind
 	acks       int16
 	idempotent bool
-	number     uint64
 	pace       time.Duration
 
 	id    int64
 	epoch int16
 	next  []int32 // sequence, by partition
 	count uint64
-
-	acked, unsure int
 }
 
 func (p *producer) run(ctx context.Context) {
 	defer p.close()
 	p.id, p.next = -1, make([]int32, p.kind.partitions)
-	for p.rest(ctx, p.pace) {
-		if p.idempotent && p.id < 0 && !p.initialize(ctx) {
-			continue
+	for p.step(ctx, p.pace) {
+		partition, records := p.rng.IntN(p.kind.partitions), 1+p.rng.IntN(3)
+		if !p.idempotent || p.id >= 0 || p.initialize(ctx) {
+			p.produce(ctx, partition, records)
 		}
-		p.produce(ctx, p.rng.IntN(p.kind.partitions))
 	}
 }
 
@@ -192,8 +221,8 @@ func (p *producer) initialize(ctx context.Context) bool {
 }
 
 // produce writes one batch, as often as it takes.
-func (p *producer) produce(ctx context.Context, partition int) {
-	ids := make([]uint64, 1+p.rng.IntN(3))
+func (p *producer) produce(ctx context.Context, partition, records int) {
+	ids := make([]uint64, records)
 	for i := range ids {
 		p.count++
 		ids[i] = p.number<<40 | p.count
@@ -236,15 +265,14 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		}
 		r := resp.(*kmsg.ProduceResponse)
 		if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
-			p.w.fail(fmt.Errorf("an answer to Produce for another number of partitions"))
+			p.w.fail(fmt.Errorf("the Produce response has the wrong number of partitions"))
 			return
 		}
 		one := &r.Topics[0].Partitions[0]
 		switch err := kerr.ErrorForCode(one.ErrorCode); {
 		case err == nil:
 			p.next[partition] += int32(len(ids))
-			p.acked++
-			p.w.acked.Add(1)
+			p.w.coverage.add("records: acknowledged", len(ids))
 			if one.BaseOffset >= 0 && p.acks == -1 {
 				op.produced(to.epoch, one.BaseOffset)
 				p.w.acknowledged(to.leader, t.id, int32(partition), since, one.BaseOffset, ids)
@@ -270,7 +298,6 @@ func (p *producer) produce(ctx context.Context, partition int) {
 			return
 		}
 	}
-	p.unsure++
 }
 
 // consumer reads one topic from the start and commits its position.
@@ -283,8 +310,6 @@ type consumer struct {
 	topic     kafka.UUID
 	positions []position
 	commits   *commits
-	read      int
-	truncated int
 }
 
 type position struct {
@@ -296,15 +321,15 @@ type position struct {
 func (c *consumer) run(ctx context.Context) {
 	defer c.close()
 	c.commits = newCommits(c.client, c.group)
-	for c.rest(ctx, c.pace) {
-		partition := c.rng.IntN(c.kind.partitions)
+	for c.step(ctx, c.pace) {
+		partition, commit, check := c.rng.IntN(c.kind.partitions), c.rng.IntN(3) == 0, c.rng.IntN(6) == 0
 		c.fetch(ctx, partition)
-		if c.rng.IntN(3) == 0 && c.kind.unclean == false && c.positions != nil {
+		if commit && !c.kind.unclean && c.positions != nil {
 			if at := c.positions[partition]; at.set {
 				c.commits.commit(ctx, c.kind.name, c.topic, int32(partition), at.offset, at.epoch)
 			}
 		}
-		if c.rng.IntN(6) == 0 && c.positions != nil {
+		if check && c.positions != nil {
 			c.commits.check(ctx, c.kind.name, c.topic, int32(partition))
 		}
 	}
@@ -324,7 +349,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		c.reset(ctx, from, partition)
 		return
 	}
-	if !c.kind.volatile && c.rng.IntN(6) == 0 { // ListOffsets has no topic ID to detect recreation
+	if !c.kind.volatile && c.steps%7 == 0 { // ListOffsets has no topic ID to detect recreation
 		op := c.w.begin(t.id, partition)
 		if latest, ok := c.listOffset(ctx, from, partition, -1); ok {
 			op.listed(from.epoch, latest)
@@ -360,8 +385,10 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		return
 	}
 	if one.DivergingEpoch.Epoch >= 0 {
-		c.truncated++
-		c.w.shownTruncations.Add(1)
+		if c.w.coverage.hit("truncations reported to a consumer"); c.w.lossless {
+			c.w.fail(fmt.Errorf("P5: %s-%d diverges at %+v from consumed offset %d", c.kind.name, partition,
+				one.DivergingEpoch, at.offset))
+		}
 		at.offset, at.epoch = min(at.offset, one.DivergingEpoch.EndOffset), -1 // preceding epoch unknown
 		return
 	}
@@ -388,8 +415,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 				return fmt.Errorf("P1: offset %d has epoch %d, the one before %d", rec.offset, b.epoch, at.epoch)
 			}
 			at.offset, at.epoch = rec.offset+1, b.epoch
-			c.read++
-			c.w.shown.Add(1)
+			c.w.coverage.hit("records: consumed")
 			c.w.promise(t.id, int32(partition), evidence{
 				offset: rec.offset, id: rec.id, low: from.epoch, high: from.epoch, what: "shown to a consumer",
 				judgedIn: -1, isr: isr, at: b.written,

@@ -1,13 +1,18 @@
 package cluster
 
 import (
+	"bytes"
+	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"runtime/debug"
 	"strconv"
+	"strings"
 	"testing"
+	"testing/cryptotest"
 	"testing/synctest"
+	"time"
 )
 
 // number returns an environment variable's value, or its default.
@@ -18,51 +23,109 @@ func number(name string, standard int) int {
 	return standard
 }
 
-// P1 to P9 and P11 hold after every step under crashes, power loss, network partitions and delays, pauses, disk
-// failures and clean and unclean elections, and the healed cluster converges. SEED is the first seed and SEEDS their
-// number.
+const (
+	// workerEnv makes TestClusterSim run the given seed and print its trace, followed by resultPrefix and its result.
+	workerEnv    = "STELE_SIM_WORKER"
+	resultPrefix = "\nresult: "
+	// replayEnv is set by test/sim/replay.
+	replayEnv = "STELE_SIM_REPLAY"
+	// seedTimeout ends a seed in which virtual time has stopped. A seed takes a few seconds.
+	seedTimeout = 5 * time.Minute
+)
+
+type result struct {
+	Failure string
+	Counts  map[string]int
+}
+
+// P1 to P11 hold after every step under the faults of plan, and the healed cluster converges. SEED is the first seed and
+// SEEDS their number. REPLAYS is the number of seeds that must give the same trace again; it needs test/sim/replay.
 func TestClusterSim(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // most allocations are short-lived
-	seen := newCoverage()
-	first, n := number("SEED", 1), number("SEEDS", 2)
-	var total struct{ elections, unclean, isr, truncations, crashes, ops, lost int }
+	if seed := number(workerEnv, 0); seed > 0 {
+		work(t, uint64(seed))
+		return
+	}
+	seen, first, n := newCoverage(), number("SEED", 1), number("SEEDS", 2)
+	t.Cleanup(func() {
+		t.Logf("%d seeds from %d:\n%s", n, first, seen)
+		// Counts vary more in short runs, so the minimum falls faster than the seeds: 20 at 400, 5 at 200, 1 at 90.
+		minimum := min(n*n/8000, 20)
+		if rare := seen.below(minimum); len(rare) > 0 && !t.Failed() {
+			t.Errorf("seen fewer than %d times: %q", minimum, rare)
+		}
+	})
 	for i := range n {
-		seed := uint64(first + i)
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			var w *world
-			synctest.Test(t, func(*testing.T) {
-				w = newWorld(seed, seen)
-				w.run()
-			})
-			if w.err != nil {
-				file := filepath.Join(os.TempDir(), fmt.Sprintf("cluster-sim-%d.log", seed))
-				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)
-				t.Fatalf("seed %d: %v\nlog lines are in %s\nagain: SEED=%d SEEDS=1 go test ./test/sim/cluster -run TestClusterSim",
-					seed, w.err, file, seed)
+		t.Run(fmt.Sprint(first+i), func(t *testing.T) {
+			t.Parallel()
+			trace, r := runSeed(first + i)
+			if r.Failure != "" {
+				t.Fatalf("%s\ntrace: %s\nreplay: SEED=%d SEEDS=1 go run ./test/sim/replay -run TestClusterSim", r.Failure,
+					save(t, fmt.Sprint(first+i), trace), first+i)
 			}
-			moved := w.decided.elections + w.decided.isrChanges + w.checker.truncations + w.crashes
-			t.Logf("seed %d: %d operations, %d acknowledged, %d shown, %d commits (%d read back), %d elections (%d unclean), %d ISR changes, %d truncations seen, %d crashes, %d ended by themselves, %d unplaced, %d producers again, %d lost by unclean elections, %d by power",
-				seed, w.ops.Load(), w.acked.Load(), w.shown.Load(), w.committed.Load(), w.checkedCommits.Load(),
-				w.decided.elections, w.decided.unclean, w.decided.isrChanges, w.checker.truncations, w.crashes,
-				w.endedByItself.Load(), w.unplaced.Load(), w.restartedProducers.Load(), w.checker.lost,
-				w.checker.lostByPower)
-			if moved < 200 || w.ops.Load() < 5000 {
-				t.Errorf("seed %d: only %d elections, truncations, ISR changes and crashes, %d operations", seed, moved,
-					w.ops.Load())
+			for row, count := range r.Counts {
+				seen.add(row, count)
 			}
-			total.elections += w.decided.elections
-			total.unclean += w.decided.unclean
-			total.isr += w.decided.isrChanges
-			total.truncations += w.checker.truncations
-			total.crashes += w.crashes
-			total.ops += int(w.ops.Load())
-			total.lost += w.checker.lost
+			if i >= number("REPLAYS", 0) {
+				return
+			}
+			if again, _ := runSeed(first + i); !bytes.Equal(trace, again) {
+				t.Fatalf("two runs differ: compare %s and %s", save(t, fmt.Sprint(first+i), trace),
+					save(t, fmt.Sprint(first+i, "-again"), again))
+			}
+			seen.hit("seeds: replayed with an identical trace")
 		})
 	}
-	t.Logf("%d seeds: %+v\n%s", n, total, seen)
-	// Counts vary more in short runs, so the minimum falls faster than the seeds: 20 at 100, 5 at 50, 1 at 25.
-	minimum := min(n*n/500, 20)
-	if rare := seen.below(int64(minimum)); len(rare) > 0 && !t.Failed() {
-		t.Errorf("seen fewer than %d times: %q", minimum, rare)
+}
+
+// runSeed runs a seed in a new process, so that neither its memory layout nor a panic depends on other seeds.
+func runSeed(seed int) (trace []byte, r result) {
+	cmd := exec.Command(os.Args[0], "-test.run=^TestClusterSim$",
+		fmt.Sprint("-test.timeout=", seedTimeout))
+	cmd.Env = append(os.Environ(), "GOGC=400") // most allocations are short-lived
+	if os.Getenv(replayEnv) != "" {
+		cmd.Env = []string{"GOMAXPROCS=1", "GOGC=off", "GODEBUG=asyncpreemptoff=1,memprofilerate=0"}
+	}
+	cmd.Env = append(cmd.Env, fmt.Sprint(workerEnv, "=", seed))
+	output, err := cmd.CombinedOutput()
+	trace, rest, _ := bytes.Cut(output, []byte(resultPrefix))
+	if json.NewDecoder(bytes.NewReader(rest)).Decode(&r) != nil || err != nil && r.Failure == "" {
+		return output, result{Failure: fmt.Sprint("the simulation crashed: ", err)}
+	}
+	return trace, r
+}
+
+// work runs one seed in this process.
+func work(t *testing.T, seed uint64) {
+	cryptotest.SetGlobalRandom(t, seed)
+	synctest.Test(t, func(*testing.T) {
+		w := newWorld(newScenario(seed))
+		w.run()
+		r := result{Counts: w.coverage.counts}
+		if w.err != nil {
+			r.Failure = w.err.Error()
+		}
+		encoded, _ := json.Marshal(r) // cannot fail
+		fmt.Printf("%s%s%s\n", w.lines.dump(), resultPrefix, encoded)
+	})
+}
+
+func save(t *testing.T, name string, trace []byte) string {
+	file := filepath.Join(os.TempDir(), "cluster-sim-"+name+".log")
+	if err := os.WriteFile(file, trace, 0o644); err != nil {
+		t.Error(err)
+	}
+	return file
+}
+
+func TestSeedAloneFixesTheFaultSchedule(t *testing.T) {
+	schedule := func(seed uint64) string {
+		var text strings.Builder
+		for _, f := range newWorld(newScenario(seed)).plan() {
+			fmt.Fprintln(&text, f.at, f.kind, f.detail)
+		}
+		return text.String()
+	}
+	if first, again := schedule(1), schedule(1); first != again || first == schedule(3) {
+		t.Errorf("the schedules of seed 1:\n%s\n%s", first, again)
 	}
 }

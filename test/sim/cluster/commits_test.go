@@ -41,18 +41,8 @@ func (c *commits) forget() { clear(c.state) }
 
 // find looks up the group coordinator.
 func (c *commits) find(ctx context.Context) bool {
-	if c.coord > 0 {
-		return true
-	}
-	req := kmsg.NewPtrFindCoordinatorRequest()
-	req.CoordinatorKey, req.CoordinatorKeys = c.group, []string{c.group}
-	resp, err := c.request(ctx, c.anyNode(), 4*time.Second, req)
-	if err != nil {
-		return false
-	}
-	r := resp.(*kmsg.FindCoordinatorResponse)
-	if len(r.Coordinators) == 1 && r.Coordinators[0].ErrorCode == 0 {
-		c.coord = int(r.Coordinators[0].NodeID)
+	if c.coord == 0 {
+		c.coord = c.findCoordinator(ctx, groupKey, c.group)
 	}
 	return c.coord > 0
 }
@@ -85,7 +75,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 	}
 	r := resp.(*kmsg.OffsetCommitResponse)
 	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
-		c.w.fail(fmt.Errorf("an answer to OffsetCommit for another number of partitions"))
+		c.w.fail(fmt.Errorf("the OffsetCommit response has the wrong number of partitions"))
 		return
 	}
 	if code := r.Topics[0].Partitions[0].ErrorCode; code != 0 {
@@ -96,7 +86,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 	s.last, s.unclean = one, unclean
 	_, s.there = c.w.offsets()
 	s.there.low = before.low
-	c.w.committed.Add(1)
+	c.w.coverage.hit("offsets: committed")
 }
 
 func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partition int32) {
@@ -131,7 +121,7 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 		got.text = *p.Metadata
 	}
 	if got == *s.last {
-		c.w.checkedCommits.Add(1)
+		c.w.coverage.hit("offsets: read back")
 		return
 	}
 	for _, one := range s.unsure {

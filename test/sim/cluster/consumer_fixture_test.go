@@ -45,7 +45,7 @@ type modelRecord struct {
 
 func withFixture(t *testing.T, seed uint64, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(seed, newCoverage())
+		w := newWorld(scenario{seed: seed})
 		w.controllers, w.hosts = 1, w.hosts[:3]
 		w.settings = []string{
 			"min.insync.replicas=1", "unclean.leader.election.enable=true", "auto.leader.rebalance.enable=false",
@@ -54,7 +54,6 @@ func withFixture(t *testing.T, seed uint64, test func(*fixture)) {
 		t.Cleanup(func() {
 			f.client.close()
 			w.end()
-			time.Sleep(time.Minute) // timers of closed clients expire
 			if t.Failed() {
 				file := filepath.Join(os.TempDir(), strings.ReplaceAll(t.Name(), "/", "-")+".log")
 				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)

@@ -77,10 +77,8 @@ type modelMember struct {
 	owned, revoked map[stele.TopicPartition]*ownership
 }
 
-func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
-
 func runConsumerModel(f *fixture) {
-	m := &consumerModel{fixture: f, rng: f.w.rng, permit: make(chan struct{}, 1)}
+	m := &consumerModel{fixture: f, rng: rand.New(rand.NewPCG(f.w.seed, 0xfa17)), permit: make(chan struct{}, 1)}
 	m.options = stele.Options{
 		GroupID: "g", MaxPollInterval: maxPollInterval, FetchMaxWait: 2 * time.Second,
 		Protocol: []stele.Protocol{stele.Classic, stele.ConsumerProtocol}[f.w.seed%2],

@@ -3,34 +3,35 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
+	"sync"
 
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// rows are the cases that a run must cover: follower response handling (4.2), truncation (4.3), out-of-range offsets
+// required are the cases that a long run must cover, among them follower response handling (4.2), truncation (4.3), out-of-range offsets
 // (4.6) and leader election (4.8).
-var rows = []string{
+var required = []string{
 	"follow: records appended",
-	"follow: diverging epoch, cut",
+	"follow: diverging epoch",
 	"follow: offset out of range (1)",
 	"follow: moved to tiered storage (109)",
 	"follow: fenced epoch (74), stopped",
-	"follow: fenced epoch (74), answer to an older epoch",
+	"follow: fenced epoch (74), response to an older request",
 	"follow: unknown epoch, not leader, unknown topic (75 6 3 100 103), backed off",
 	"follow: corrupt records (2 87, CRC), backed off",
-	"follow: failure here (56, out of order), stopped as failed",
+	"follow: local failure (56, out of order), stopped",
 	"follow: records of a later epoch than the request's left out (KAFKA-18723)",
-	"cut: no end offset, to the high watermark",
-	"cut: no epoch, to the leader's end",
-	"cut: the leader's epoch is ours, least of both ends",
-	"cut: the leader's epoch is not ours, asked again",
-	"cut: the leader's epoch is beyond ours, to its end",
-	"cut: nothing but an empty reign",
-	"range: the leader begins later, started over",
+	"truncate: no end offset, to the high watermark",
+	"truncate: no epoch, to the leader's end offset",
+	"truncate: known epoch, to the lower end offset",
+	"truncate: unknown epoch, asked again",
+	"truncate: later epoch, to the leader's end offset",
+	"truncate: only a leader epoch without records",
+	"follow: restarted at the leader's log start offset",
 	"elect: a member leaves, ISR at or above min",
 	"elect: ISR falls under min, the member becomes eligible",
 	"elect: the last member leaves, no leader, last known noted",
@@ -41,24 +42,31 @@ var rows = []string{
 	"elect: the most complete log",
 	"elect: unclean by configuration",
 	"elect: another in-sync replica",
-	"move: a copy takes the place of its replica",
-	"fault: a clock jumps",
-	"fault: a broker comes back with an empty disk",
-	"fault: a setting of a topic is changed",
-	"order: a produce lands behind what was complete before it",
-	"order: a fetch or a listing sees what was complete before it",
+	"admin: directory move completed",
+	"faults: clock step", "faults: empty disk", "faults: remote store", "admin: voter removed", "admin: reassignment",
+	"transactions: committed, version 1", "transactions: committed, version 2", "transactions: producer fenced",
+	"compaction: gaps read", "Go consumer: records", "Go consumer: assignments",
+	"tier: uploads", "tier: deleted objects", "tier: reads", "tier: replicas rebuilt", "tier: truncations",
+	"tier: leaders that continued the remote log",
+	"admin: topic setting changed",
+	"order: a produce follows earlier operations",
+	"order: a read sees earlier operations",
 }
 
-type coverage struct{ counts []atomic.Int64 }
+// coverage counts what happened in one run or in many.
+type coverage struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
 
-func newCoverage() *coverage { return &coverage{counts: make([]atomic.Int64, len(rows))} }
+func newCoverage() *coverage { return &coverage{counts: map[string]int{}} }
 
-func (c *coverage) hit(row string) {
-	i := slices.Index(rows, row)
-	if i < 0 {
-		panic("no such row: " + row)
-	}
-	c.counts[i].Add(1)
+func (c *coverage) hit(row string) { c.add(row, 1) }
+
+func (c *coverage) add(row string, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.counts[row] += n
 }
 
 // followed counts a follower event.
@@ -66,38 +74,38 @@ func (c *coverage) followed(e replica.FollowEvent) {
 	if e.Truncation != nil {
 		switch {
 		case e.Leader.Offset == core.NoOffset:
-			c.hit("cut: no end offset, to the high watermark")
+			c.hit("truncate: no end offset, to the high watermark")
 		case e.Leader.Epoch == core.NoEpoch:
-			c.hit("cut: no epoch, to the leader's end")
+			c.hit("truncate: no epoch, to the leader's end offset")
 		case e.Truncation.Epoch == core.NoEpoch:
-			c.hit("cut: the leader's epoch is beyond ours, to its end")
+			c.hit("truncate: later epoch, to the leader's end offset")
 		case e.Truncation.Finished:
-			c.hit("cut: the leader's epoch is ours, least of both ends")
+			c.hit("truncate: known epoch, to the lower end offset")
 		default:
-			c.hit("cut: the leader's epoch is not ours, asked again")
+			c.hit("truncate: unknown epoch, asked again")
 		}
 		if e.Truncation.To == e.Partition.Positions().End {
-			c.hit("cut: nothing but an empty reign")
+			c.hit("truncate: only a leader epoch without records")
 		}
 		return
 	}
 	switch err := e.Response.Err; {
 	case e.Response.Diverging && e.Step != core.FollowIgnore:
-		c.hit("follow: diverging epoch, cut")
+		c.hit("follow: diverging epoch")
 	case errors.Is(err, core.ErrFencedLeaderEpoch) && e.Step == core.FollowIgnore:
-		c.hit("follow: fenced epoch (74), answer to an older epoch")
+		c.hit("follow: fenced epoch (74), response to an older request")
 	case e.Step == core.FollowIgnore:
 	case errors.Is(err, core.ErrOffsetOutOfRange):
 		c.hit("follow: offset out of range (1)")
 		if e.Step == core.FollowAppend && e.Partition.Positions().LogStart > 0 {
-			c.hit("range: the leader begins later, started over")
+			c.hit("follow: restarted at the leader's log start offset")
 		}
 	case errors.Is(err, core.ErrOffsetMovedToTieredStorage):
 		c.hit("follow: moved to tiered storage (109)")
 	case errors.Is(err, core.ErrFencedLeaderEpoch):
 		c.hit("follow: fenced epoch (74), stopped")
 	case e.Step == core.FollowFail:
-		c.hit("follow: failure here (56, out of order), stopped as failed")
+		c.hit("follow: local failure (56, out of order), stopped")
 	case errors.Is(err, core.ErrCorrupt),
 		e.Step == core.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch newer than"):
 		c.hit("follow: corrupt records (2 87, CRC), backed off")
@@ -148,20 +156,15 @@ func (c *coverage) decided(was, is *partitionState, leaderSet bool) {
 	}
 }
 
-// below lists the rows that were seen fewer than n times.
-func (c *coverage) below(n int64) (rare []string) {
-	for i, row := range rows {
-		if c.counts[i].Load() < n {
-			rare = append(rare, row)
-		}
-	}
-	return rare
+// below lists the required rows that were seen fewer than n times.
+func (c *coverage) below(n int) []string {
+	return slices.DeleteFunc(slices.Clone(required), func(row string) bool { return c.counts[row] >= n })
 }
 
 func (c *coverage) String() string {
 	var b strings.Builder
-	for i, row := range rows {
-		fmt.Fprintf(&b, "%8d  %s\n", c.counts[i].Load(), row)
+	for _, row := range slices.Sorted(maps.Keys(c.counts)) {
+		fmt.Fprintf(&b, "%9d  %s\n", c.counts[row], row)
 	}
 	return b.String()
 }

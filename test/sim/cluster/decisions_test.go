@@ -1,25 +1,32 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 // decisions is the cluster state replayed from the committed metadata log.
 type decisions struct {
 	w      *world
 	next   int64 // the offset to be read next
-	places map[int]int64
+	places map[place]int64
 	topics map[kafka.UUID]*topicState
 	names  map[string]*topicState
 	alive  map[int32]*brokerState
+}
 
-	elections, unclean, isrChanges, recreated int
+// place is a segment of one controller's metadata log. decisions.places has the number of its bytes that were read.
+type place struct {
+	host int
+	file string
 }
 
 type brokerState struct {
@@ -61,44 +68,55 @@ func (p *partitionState) String() string { return fmt.Sprintf("%s-%d", p.topic.n
 
 func newDecisions(w *world) *decisions {
 	return &decisions{
-		w: w, places: map[int]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{},
+		w: w, places: map[place]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{},
 		alive: map[int32]*brokerState{},
 	}
 }
 
-// follow replays new records from the most up-to-date controller.
+// follow replays the new records that any controller knows to be committed.
 func (d *decisions) follow() error {
-	var from *host
-	end := d.next
 	for _, h := range d.w.hosts[:d.w.controllers] {
-		if n := h.node(); n != nil && n.Quorum() != nil {
-			if hw := n.Quorum().Status().HighWatermark; hw > end {
-				from, end = h, hw
+		n := h.node()
+		if n == nil || n.Quorum() == nil || n.Quorum().Status().HighWatermark <= d.next {
+			continue
+		}
+		h.mu.Lock()
+		disks := h.disks
+		h.mu.Unlock()
+		const dir = "/meta/__cluster_metadata-0/"
+		entries, _ := disks.ReadDir(dir) // a missing directory has no records
+		for _, e := range entries {
+			if !strings.HasSuffix(e.Name(), ".log") {
+				continue
+			}
+			if err := d.read(disks, place{h.id, dir + e.Name()}, n.Quorum().Status().HighWatermark); err != nil {
+				return err
 			}
 		}
 	}
-	if from == nil {
-		return nil
-	}
-	from.mu.Lock()
-	disks := from.disks
-	from.mu.Unlock()
-	f, err := disks.OpenFile("/meta/__cluster_metadata-0/00000000000000000000.log", 0, 0)
+	return nil
+}
+
+func (d *decisions) read(disks *vfs.Mem, from place, end int64) error {
+	f, err := disks.OpenFile(from.file, 0, 0)
 	if err != nil {
-		return nil // its log starts at a later offset
+		return nil // replaced by a snapshot meanwhile
 	}
 	defer f.Close()
 	size, err := f.Size()
 	if err != nil {
 		return err
 	}
-	at := d.places[from.id]
+	at := d.places[from]
 	raw := make([]byte, max(0, size-at))
 	if n, _ := f.ReadAt(raw, at); n < len(raw) {
 		raw = raw[:n]
 	}
-	return readBatchesUpTo(raw, end, func(b *readBatch, bytes int) error {
-		d.places[from.id] += int64(bytes)
+	err = readBatches(raw, false, func(b *readBatch) error {
+		if b.last >= end || b.base > d.next { // a log that starts at a snapshot may not reach back far enough
+			return errEnough
+		}
+		d.places[from] += int64(b.size)
 		if b.base < d.next {
 			return nil
 		}
@@ -117,19 +135,7 @@ func (d *decisions) follow() error {
 		}
 		return nil
 	})
-}
-
-// readBatchesUpTo is like readBatches, but stops at end and also passes each batch's size.
-func readBatchesUpTo(raw []byte, end int64, each func(*readBatch, int) error) error {
-	done := fmt.Errorf("enough")
-	err := readBatches(raw, false, func(b *readBatch) error {
-		if b.last >= end {
-			return done
-		}
-		size := b.size
-		return each(b, size)
-	})
-	if err == done {
+	if errors.Is(err, errEnough) {
 		return nil
 	}
 	return err
@@ -149,9 +155,6 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 		if d.names[r.Name] != nil && !d.names[r.Name].deleted {
 			return fmt.Errorf("topic %s exists", r.Name)
 		}
-		if d.names[r.Name] != nil {
-			d.recreated++
-		}
 		t := &topicState{id: r.TopicID, name: r.Name, kind: d.w.kindOf(r.Name), partitions: map[int32]*partitionState{}}
 		d.topics[r.TopicID], d.names[r.Name] = t, t
 	case *metadata.ConfigRecord:
@@ -160,7 +163,7 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 			t.minISR, _ = strconv.Atoi(*r.Value)
 		}
 		if t != nil && len(t.partitions) > 0 {
-			d.w.coverage.hit("fault: a setting of a topic is changed")
+			d.w.coverage.hit("admin: topic setting changed")
 		}
 	case *metadata.RemoveTopicRecord:
 		if t := d.topics[r.TopicID]; t != nil {
@@ -237,16 +240,18 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 		recovering = r.LeaderRecoveryState == 1
 	}
 	if !slices.Equal(was.isr, p.isr) {
-		d.isrChanges++
+		d.w.coverage.hit("ISR changes")
 	}
 	if r.Leader != -2 {
 		if r.Leader >= 0 {
-			d.elections++
+			d.w.coverage.hit("elections")
 		}
 		if r.Leader >= 0 && !slices.Contains(was.isr, r.Leader) && !slices.Contains(was.elr, r.Leader) {
 			switch {
+			case recovering && d.w.lossless:
+				return fmt.Errorf("%s: broker %d is elected uncleanly, although nothing was lost", p, r.Leader)
 			case recovering:
-				d.unclean++
+				d.w.coverage.hit("elections: unclean")
 				p.uncleanIn = append(p.uncleanIn, p.leaderEpoch+1)
 			case len(was.isr) == 0 && len(was.lastKnown) > 0:
 				if !slices.ContainsFunc(slices.Concat(was.elr, was.lastKnown), func(id int32) bool {

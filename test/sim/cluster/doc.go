@@ -1,6 +1,7 @@
-// Package cluster runs real controllers and brokers with test clients in one process, in virtual time
-// (testing/synctest), on an in-memory network and disks with seeded faults. Start reading at world.run.
+// Package cluster runs real controllers, brokers and Go consumers with test clients in one process, in virtual time
+// (testing/synctest), on an in-memory network and disks. Start reading at newScenario and world.run.
 //
-// A seed fixes the faults and the load but not goroutine scheduling, so reproducing a failure may take several runs.
-// The checks use the partition logs, the metadata log and the responses.
+// A seed selects the features and settings, the fault schedule and each client's operations. Under test/sim/replay it
+// also fixes goroutine scheduling, and so the whole trace. The checks use the partition logs, the metadata log and the
+// responses.
 package cluster

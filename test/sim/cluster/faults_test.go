@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"syscall"
 	"time"
@@ -11,174 +13,209 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// injectFault injects one random fault.
-func (w *world) injectFault() {
-	w.faults++
-	h := w.hosts[w.rng.IntN(len(w.hosts))]
-	l := h.now()
-	switch n := w.rng.IntN(100); {
-	case n < 22:
-		w.crash(h, l)
-	case n < 26:
-		pause := w.upTo(8 * time.Second)
-		w.lines.logf("stop node %d, pause %s", h.id, pause)
-		w.running.Go(func() { h.stop(pause) })
-	case n < 40:
-		other := w.rng.IntN(len(w.hosts) + 1)
-		w.lines.logf("connections between %d and %d are cut", h.id, other)
-		w.net.Reset(h.id, other)
-	case n < 55:
-		w.split(h)
-	case n < 62:
-		by, d := w.upTo(1500*time.Millisecond), w.upTo(15*time.Second)
-		w.lines.logf("node %d is slow by %s for %s", h.id, by, d)
-		w.net.Delay(h.id, by)
-		w.after(d, func() { w.net.Delay(h.id, 0) })
-	case n < 70:
-		w.freeze(h)
-	case n < 76:
-		w.breakDisk(h, l)
-	case n < 84:
-		if l == nil {
-			return
+// fault is one entry of the schedule. apply does nothing if it needs a process and the host has none.
+type fault struct {
+	at           time.Duration // from the start of the faults
+	kind, detail string
+	apply        func()
+}
+
+// planner draws the schedule. It never looks at the cluster, so the seed alone fixes the result.
+type planner struct {
+	*world
+	rng       *rand.Rand
+	now       time.Duration
+	downUntil map[*host]time.Duration
+	faults    []fault
+}
+
+// plan returns the faults of the run, in order.
+func (w *world) plan() []fault {
+	p := &planner{world: w, rng: rand.New(rand.NewPCG(w.seed, 0xfa17)), downUntil: map[*host]time.Duration{}}
+	for p.now = time.Second; p.now < faultTime; p.now += p.upTo(2 * w.faultInterval) {
+		p.next(w.hosts[p.rng.IntN(len(w.hosts))])
+		if w.tiering && p.rng.IntN(10) == 0 {
+			p.breakStore()
 		}
-		by, d := w.upTo(12*time.Second), w.upTo(20*time.Second)
-		w.lines.logf("fetchers of node %d are slow by %s for %s", h.id, by, d)
-		l.lagging.Store(int64(by))
-		w.after(d, func() { l.lagging.Store(0) })
-	case n < 90:
-		if l == nil {
-			return
+	}
+	return p.faults
+}
+
+func (p *planner) add(kind string, apply func(), format string, args ...any) {
+	p.faults = append(p.faults, fault{p.now, kind, fmt.Sprintf(format, args...), apply})
+}
+
+// running returns an action on the process that h has at that time.
+func running(h *host, apply func(*process)) func() {
+	return func() {
+		if l := h.now(); l != nil {
+			apply(l)
 		}
-		w.lines.logf("fetchers of node %d read bad answers", h.id)
-		l.rotten.Store(int32(30 + w.rng.IntN(300)))
-		w.after(w.upTo(20*time.Second), func() { l.rotten.Store(0) })
-	case n < 93:
-		if l == nil {
-			return
-		}
-		by := w.upTo(15*time.Second) - 4*time.Second
-		w.lines.logf("the clock of node %d jumps by %s", h.id, by)
-		w.coverage.hit("fault: a clock jumps")
-		l.skew.Add(int64(by))
-	case n < 94:
-		w.replaceDisks(h, l)
-	default:
-		// nothing: time to recover
 	}
 }
 
-func (w *world) upTo(d time.Duration) time.Duration {
-	return d/20 + time.Duration(w.rng.Int64N(int64(d)))
+func (p *planner) upTo(d time.Duration) time.Duration {
+	return d/20 + time.Duration(p.rng.Int64N(int64(d)))
 }
 
-// downNow returns how many machines have no process that is ready.
-func (w *world) downNow() (n int) {
-	for _, h := range w.hosts {
-		if l := h.now(); l == nil || !l.ready.Load() {
+// takeDown notes that h will be unavailable for d and its restart, and returns d.
+func (p *planner) takeDown(h *host, d time.Duration) time.Duration {
+	p.downUntil[h] = max(p.downUntil[h], p.now+d+3*time.Second)
+	return d
+}
+
+// down returns the number of hosts that earlier faults still keep down.
+func (p *planner) down() (n int) {
+	for _, until := range p.downUntil {
+		if until > p.now {
 			n++
 		}
 	}
 	return n
 }
 
-func (w *world) crash(h *host, l *process) {
-	all := w.rng.IntN(12) == 0 // occasionally all hosts lose power
-	if !all && w.downNow() >= 2 {
-		return
+func (p *planner) next(h *host) {
+	w := p.world
+	switch n := p.rng.IntN(96); {
+	case n < 2:
+		p.crash("crash of all hosts", w.hosts...)
+	case n < 20 && p.down() < 2:
+		p.crash("crash", h)
+	case n < 20:
+	case n < 26:
+		// A long absence lets the others compact and delete what this replica has missed.
+		pause := p.takeDown(h, p.upTo(pick(p.rng, 8*time.Second, 8*time.Second, 30*time.Second)))
+		p.add("clean shutdown", func() { w.running.Go(func() { h.stop(pause) }) }, "node %d for %s", h.id, pause)
+	case n < 40:
+		other := p.rng.IntN(len(w.hosts) + 1)
+		p.add("connection reset", func() { w.net.Reset(h.id, other) }, "between %d and %d", h.id, other)
+	case n < 55:
+		p.block("network partition", h, p.upTo(20*time.Second), 33)
+	case n < 62:
+		by, d := p.upTo(1500*time.Millisecond), p.upTo(15*time.Second)
+		p.add("slow network", func() {
+			w.net.Delay(h.id, by)
+			w.after(d, func() { w.net.Delay(h.id, 0) })
+		}, "node %d by %s for %s", h.id, by, d)
+	case n < 70:
+		p.block("pause", h, p.upTo(15*time.Second), 100)
+	case n < 76:
+		p.breakDisk(h)
+	case n < 84:
+		by, d := p.upTo(12*time.Second), p.upTo(20*time.Second)
+		p.add("slow follower", running(h, func(l *process) {
+			l.lagging.Store(int64(by))
+			w.after(d, func() { l.lagging.Store(0) })
+		}), "node %d by %s for %s", h.id, by, d)
+	case n < 90:
+		perThousand, d := int32(30+p.rng.IntN(300)), p.upTo(20*time.Second)
+		p.add("corrupt fetch responses", running(h, func(l *process) {
+			l.rotten.Store(perThousand)
+			w.after(d, func() { l.rotten.Store(0) })
+		}), "node %d, %d in 1000 for %s", h.id, perThousand, d)
+	case n < 94 && w.clockSteps:
+		by := pick(p.rng, p.upTo(15*time.Second)-4*time.Second, p.upTo(time.Minute))
+		p.add("clock step", running(h, func(l *process) { l.skew.Add(int64(by)) }), "node %d by %s", h.id, by)
+	case n >= 94:
+		p.replaceDisks(h)
 	}
-	loss := []vfs.Loss{
-		vfs.LoseNothing, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseSome, vfs.LoseUnsynced,
-	}[w.rng.IntN(6)]
-	off := loss != vfs.LoseNothing && w.rng.IntN(2) == 0
-	if all && w.rng.IntN(2) == 0 {
-		loss = vfs.LoseNothing
-	}
-	for _, one := range w.hosts {
-		if one != h && !all {
-			continue
+}
+
+// crash kills hosts, with or without their unsynced data.
+func (p *planner) crash(kind string, hosts ...*host) {
+	w := p.world
+	drawn := pick(p.rng, vfs.LoseNothing, vfs.LoseNothing, vfs.LoseSome, vfs.LoseUnsynced)
+	for _, h := range hosts {
+		loss, name := drawn, kind
+		if w.lossless && !w.flushed && h.id != w.fragile {
+			loss = vfs.LoseNothing
 		}
-		pause := w.upTo(10 * time.Second)
-		if was := one.now(); loss != vfs.LoseNothing && was != nil && was.ready.Load() && w.rng.IntN(2) == 0 {
-			epoch := was.node.Load().BrokerEpoch()
-			w.running.Go(func() { w.ghost(one, was, epoch) })
+		if loss != vfs.LoseNothing {
+			name += ", with loss of unsynced data"
 		}
-		if one.crash(one.now(), loss, off, pause) {
-			w.lines.logf("crash node %d, loss %d, machine off %v, pause %s", one.id, loss, off, pause)
-			w.crashes++
-		}
+		off, ghost := loss != vfs.LoseNothing && p.rng.IntN(2) == 0, loss != vfs.LoseNothing && p.rng.IntN(2) == 0
+		pause := p.takeDown(h, p.upTo(10*time.Second))
+		p.add(name, running(h, func(l *process) {
+			if ghost && l.ready.Load() {
+				epoch := l.node.Load().BrokerEpoch()
+				w.running.Go(func() { w.ghost(h, l, epoch) })
+			}
+			h.crash(l, loss, off, pause)
+		}), "node %d for %s, loss %d, machine off %v", h.id, pause, loss, off)
 	}
 }
 
 // replaceDisks kills a broker and empties one or both log directories. A non-voter can return as a new machine.
-func (w *world) replaceDisks(h *host, l *process) {
-	if w.downNow() > 0 || !h.crash(l, vfs.LoseNothing, true, w.upTo(10*time.Second)) {
+func (p *planner) replaceDisks(h *host) {
+	if p.lossless {
+		h = p.hosts[p.fragile-1]
+	} else if p.down() > 0 {
 		return
 	}
-	dirs := []string{"/d1", "/d2", "/meta"}
-	if h.id <= w.controllers {
-		dirs = dirs[w.rng.IntN(2):2]
+	dirs, pause := []string{"/d1", "/d2", "/meta"}, p.takeDown(h, p.upTo(10*time.Second))
+	if h.id <= p.controllers {
+		dirs = dirs[p.rng.IntN(2):2]
 	}
-	w.lines.logf("node %d gets empty disks for %v", h.id, dirs)
-	w.coverage.hit("fault: a broker comes back with an empty disk")
-	w.crashes++
-	h.wipe(dirs...)
+	p.add("empty disk", running(h, func(l *process) {
+		if h.crash(l, vfs.LoseNothing, true, pause) {
+			h.wipe(dirs...)
+		}
+	}), "node %d, %v, for %s", h.id, dirs, pause)
 }
 
-// split blocks links from or to a host.
-func (w *world) split(h *host) {
-	d := w.upTo(20 * time.Second)
-	for _, other := range append(w.hosts, &host{id: clientHost}) {
-		if other.id == h.id || w.rng.IntN(2) == 0 {
-			continue
-		}
-		how := w.rng.IntN(3)
-		if how != 1 {
-			w.lines.logf("from %d to %d is blocked for %s", h.id, other.id, d)
-			w.after(d, w.net.Block(h.id, other.id))
-		}
-		if how != 2 {
-			w.lines.logf("from %d to %d is blocked for %s", other.id, h.id, d)
-			w.after(d, w.net.Block(other.id, h.id))
+// block stalls a percentage of the directed links from and to a host.
+func (p *planner) block(kind string, h *host, d time.Duration, percent int) {
+	var links [][2]int
+	for other := clientHost; other <= len(p.hosts); other++ {
+		for _, link := range [][2]int{{h.id, other}, {other, h.id}} {
+			if other != h.id && p.rng.IntN(100) < percent {
+				links = append(links, link)
+			}
 		}
 	}
-}
-
-// freeze blocks all of a host's traffic, as if its process were paused.
-func (w *world) freeze(h *host) {
-	d := w.upTo(15 * time.Second)
-	w.lines.logf("node %d is paused for %s", h.id, d)
-	for _, other := range append(w.hosts, &host{id: clientHost}) {
-		if other.id != h.id {
-			w.after(d, w.net.Block(h.id, other.id))
-			w.after(d, w.net.Block(other.id, h.id))
+	p.add(kind, func() {
+		for _, link := range links {
+			p.after(d, p.net.Block(link[0], link[1]))
 		}
-	}
+	}, "links %v for %s", links, d)
 }
 
 // breakDisk makes disk operations fail, until the next start at the latest.
-func (w *world) breakDisk(h *host, l *process) {
-	if l == nil || w.downNow() >= 2 {
+func (p *planner) breakDisk(h *host) {
+	if p.down() >= 2 {
 		return
 	}
-	b := &brokenDisk{part: []string{"/d1", "/d2", "/d1", "/d2", "/meta"}[w.rng.IntN(5)]}
-	d := w.upTo(12 * time.Second)
-	switch w.rng.IntN(3) {
-	case 0: // temporarily full: writes are rolled back
-		b.kind, b.err, b.short = vfs.OpWrite, syscall.ENOSPC, true
-	case 1:
-		b.kind, b.err, b.short = vfs.OpWrite, syscall.EIO, true
-	case 2:
-		b.kind, b.err = vfs.OpSync, syscall.EIO
+	b := pick(p.rng,
+		brokenDisk{kind: vfs.OpWrite, err: syscall.ENOSPC, short: true}, // writes are rolled back
+		brokenDisk{kind: vfs.OpWrite, err: syscall.EIO, short: true},
+		brokenDisk{kind: vfs.OpSync, err: syscall.EIO})
+	b.part = pick(p.rng, "/d1", "/d2", "/d1", "/d2", "/meta")
+	kind, d := "full disk", p.upTo(12*time.Second)
+	if b.err == syscall.EIO {
+		kind = "failed disk"
+		p.takeDown(h, d)
 	}
-	w.lines.logf("disk %s of node %d fails for %s: %s %v", b.part, h.id, d, b.kind, b.err)
-	l.broken.Store(b)
-	w.after(d, func() {
-		l.broken.Store(nil)
-		if b.err == syscall.EIO {
-			h.crash(l, vfs.LoseNothing, false, w.pauseOf(h.id))
+	p.add(kind, running(h, func(l *process) {
+		l.broken.Store(&b)
+		p.after(d, func() {
+			l.broken.Store(nil)
+			if b.err == syscall.EIO {
+				h.crash(l, vfs.LoseNothing, false, p.pauseOf(h.id))
+			}
+		})
+	}), "node %d, %s of %s for %s", h.id, b.kind, b.part, d)
+}
+
+// breakStore makes the remote store fail for one host or for all.
+func (p *planner) breakStore() {
+	f := &storeFault{kind: p.rng.IntN(storeFaultKinds), percent: pick(p.rng, 20, 50, 100)}
+	d := p.upTo(pick[time.Duration](p.rng, 10, 10, 10, 10, 45) * time.Second)
+	hosts := pick(p.rng, []int{1}, []int{2}, []int{3}, []int{4}, []int{1, 2, 3, 4}, []int{1, 2, 3, 4})
+	p.add("remote store", func() {
+		for _, id := range hosts {
+			p.remote.setFault(id, f, d)
 		}
-	})
+	}, "kind %d for %d%% of the requests of nodes %v for %s", f.kind, f.percent, hosts, d)
 }
 
 func (w *world) pauseOf(id int) time.Duration { return time.Duration(id) * time.Second }
@@ -206,12 +243,8 @@ func (w *world) ghost(h *host, was *process, epoch int64) {
 			t := kmsg.NewFetchRequestTopic()
 			t.Topic, t.TopicID, t.Partitions = q.topic, q.id, append(t.Partitions, q.partition)
 			req.Topics = append(req.Topics, t)
-			if resp, err := c.request(w.load, q.leader, 2*time.Second, req); err == nil {
-				if r := resp.(*kmsg.FetchResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 &&
-					r.Topics[0].Partitions[0].ErrorCode == 0 {
-					w.ghostsServed.Add(1)
-				}
-			}
+			_, _ = c.request(w.load, q.leader, 2*time.Second, req)
+			w.coverage.hit("delayed fetches of a dead process")
 		}
 		time.Sleep(300 * time.Millisecond)
 	}

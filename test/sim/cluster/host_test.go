@@ -74,15 +74,6 @@ type brokenDisk struct {
 	short bool // writes are partial
 }
 
-// securedControllers make the faults hit authentication, re-authentication and the loading of ACLs too.
-var securedControllers = []string{
-	"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT", "connections.max.reauth.ms=20000",
-	"sasl.enabled.mechanisms=PLAIN", "sasl.mechanism.controller.protocol=PLAIN",
-	"sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required " +
-		"username=node password=p user_node=p;",
-	"authorizer.class.name=" + config.StandardAuthorizer, "super.users=User:node", "allow.everyone.if.no.acl.found=true",
-}
-
 // nodeConfig returns what every node is configured with; times are shorter than the defaults, so that more happens.
 func (w *world) nodeConfig(id int) *config.Broker {
 	set := []string{
@@ -98,13 +89,18 @@ func (w *world) nodeConfig(id int) *config.Broker {
 		"group.initial.rebalance.delay.ms=200",
 		"group.min.session.timeout.ms=1000", "log.initial.task.delay.ms=1000", "log.dir.reserve.bytes=0",
 		"log.segment.delete.delay.ms=1000",
+		"transaction.state.log.num.partitions=1", "transaction.abort.timed.out.transaction.cleanup.interval.ms=3000",
 		"leader.imbalance.check.interval.seconds=20", "replica.high.watermark.checkpoint.interval.ms=5000",
 	}
-	var voters []string
+	var voters, servers []string
 	for v := 1; v <= w.controllers; v++ {
-		voters = append(voters, fmt.Sprintf("%d@n%d:9093", v, v))
+		voters, servers = append(voters, fmt.Sprintf("%d@n%d:9093", v, v)), append(servers, fmt.Sprintf("n%d:9093", v))
 	}
-	set = append(set, "controller.quorum.voters="+strings.Join(voters, ","))
+	if w.voterChanges {
+		set = append(set, "controller.quorum.bootstrap.servers="+strings.Join(servers, ","))
+	} else {
+		set = append(set, "controller.quorum.voters="+strings.Join(voters, ","))
+	}
 	if id <= w.controllers {
 		set = append(set, "process.roles=broker,controller",
 			fmt.Sprintf("listeners=PLAINTEXT://n%d:9092,CONTROLLER://n%d:9093", id, id))
@@ -112,9 +108,6 @@ func (w *world) nodeConfig(id int) *config.Broker {
 		set = append(set, "process.roles=broker", fmt.Sprintf("listeners=PLAINTEXT://n%d:9092", id))
 	}
 	set = append(set, "controller.listener.names=CONTROLLER")
-	if w.seed%3 == 0 {
-		set = append(set, securedControllers...)
-	}
 	c, _, err := config.Parse(config.Sources{Set: append(set, w.settings...)})
 	if err != nil {
 		panic(err)
@@ -178,8 +171,8 @@ func (l *process) run(c *config.Broker) {
 		}
 	}
 	if l.ctx.Err() == nil {
-		h.w.lines.logf("node %d ends by itself: %v", h.id, err)
-		h.w.endedByItself.Add(1)
+		h.w.lines.logf("node %d exits: %v", h.id, err)
+		h.w.coverage.hit("nodes that exited after a failure")
 		go h.crash(l, vfs.LoseNothing, false, time.Second)
 		<-l.ctx.Done()
 	}

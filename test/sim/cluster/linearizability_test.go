@@ -36,14 +36,14 @@ func (w *world) begin(topic kafka.UUID, partition int) call {
 
 // produced ends a produce with acks=all, sent to the leader of an epoch.
 func (c call) produced(epoch int32, base int64) {
-	c.after("order: a produce lands behind what was complete before it", epoch, base)
+	c.after("order: a produce follows earlier operations", epoch, base)
 }
 
 // listed completes a ListOffsets call for the latest offset (KIP-207). A deposed leader may return a stale offset,
 // which the request's epoch reveals.
 func (c call) listed(epoch int32, latest int64) {
 	if c.before != nil && epoch >= c.before.high {
-		c.after("order: a fetch or a listing sees what was complete before it", epoch, latest)
+		c.after("order: a read sees earlier operations", epoch, latest)
 	}
 }
 
@@ -69,7 +69,7 @@ func (c call) after(rule string, epoch int32, offset int64) {
 		w.failLocked(err)
 	}
 	// An epoch that the checker has not replayed may have begun with an unclean election.
-	if epoch > c.p.leaderEpoch || c.p.uncleanBetween(min(v.low, epoch), c.p.leaderEpoch) || w.allLost(c.p, v) {
+	if epoch > c.p.leaderEpoch || w.uncleanSince(c.p, min(v.low, epoch), c.p.leaderEpoch) || w.allLost(c.p, v) {
 		return
 	}
 	w.failLocked(fmt.Errorf("%s breaks %q: offset %d in epoch %d, after offset %d was %s in epoch %d", c.p, rule,

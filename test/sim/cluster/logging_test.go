@@ -10,15 +10,14 @@ import (
 	"time"
 )
 
-// lines keeps the last log lines of all nodes, to be shown with a failure.
+// lines is the trace: the log lines of all nodes, clients and faults.
 type lines struct {
 	coverage *coverage
 	swapped  atomic.Bool // a future replica was promoted since the last check
 
 	mu    sync.Mutex
 	began time.Time
-	ring  []line
-	next  int
+	all   []line
 }
 
 type line struct {
@@ -29,20 +28,13 @@ type line struct {
 	attrs  []slog.Attr
 }
 
-const keptLines = 30000
-
 func newLines(c *coverage) *lines { return &lines{began: time.Now(), coverage: c} }
 
 func (l *lines) add(one line) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	one.at = time.Now()
-	if len(l.ring) < keptLines {
-		l.ring = append(l.ring, one)
-		return
-	}
-	l.ring[l.next] = one
-	l.next = (l.next + 1) % keptLines
+	l.all = append(l.all, one)
 }
 
 // logf adds a line from the simulator.
@@ -64,11 +56,22 @@ func (h *lineHandler) Enabled(_ context.Context, level slog.Level) bool {
 	return level >= slog.LevelInfo
 }
 
+var countedCauses = map[string]string{
+	"the earlier records are in the remote tier": "tier: replicas rebuilt",
+	"continuing at the end of the remote log":    "tier: leaders that continued the remote log",
+}
+
 func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 	if r.Message == "log directory move completed" {
 		h.l.swapped.Store(true)
-		h.l.coverage.hit("move: a copy takes the place of its replica")
+		h.l.coverage.hit("admin: directory move completed")
 	}
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Key == "cause" && countedCauses[a.Value.String()] != "" {
+			h.l.coverage.hit(countedCauses[a.Value.String()])
+		}
+		return true
+	})
 	h.l.add(line{who: h.who, record: r, attrs: h.attrs})
 	return nil
 }
@@ -79,28 +82,12 @@ func (h *lineHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 
 func (h *lineHandler) WithGroup(string) slog.Handler { return h }
 
-// count returns the number of retained lines of nodes that have a cause.
-func (l *lines) count(cause string) (n int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := range l.ring {
-		l.ring[i].record.Attrs(func(a slog.Attr) bool {
-			if a.Key == "cause" && a.Value.String() == cause {
-				n++
-			}
-			return true
-		})
-	}
-	return n
-}
-
-// dump returns the retained lines.
+// dump returns all lines.
 func (l *lines) dump() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var b strings.Builder
-	for i := range l.ring {
-		one := &l.ring[(l.next+i)%len(l.ring)]
+	for _, one := range l.all {
 		fmt.Fprintf(&b, "%10.4f %-6s ", one.at.Sub(l.began).Seconds(), one.who)
 		if one.text != "" {
 			b.WriteString(one.text)

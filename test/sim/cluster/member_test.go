@@ -25,14 +25,14 @@ type member struct {
 	id         string
 	generation int32
 	assigned   []int32
-	joins      int
 }
 
 func (m *member) run(ctx context.Context) {
 	defer m.close()
 	m.commits = newCommits(m.client, m.group)
 	m.generation = -1
-	for m.rest(ctx, m.pace) {
+	for m.step(ctx, m.pace) {
+		commit, leave := m.rng.IntN(3) == 0, m.rng.IntN(60) == 0
 		if m.generation < 0 {
 			if !m.join(ctx) || !m.resume(ctx) {
 				m.generation = -1
@@ -48,12 +48,12 @@ func (m *member) run(ctx context.Context) {
 				continue
 			}
 			m.fetch(ctx, int(partition))
-			if m.rng.IntN(3) == 0 && m.positions[partition].set && !m.commit(ctx, partition) {
+			if commit && m.positions[partition].set && !m.commit(ctx, partition) {
 				m.generation = -1
 				break
 			}
 		}
-		if m.rng.IntN(60) == 0 {
+		if leave {
 			m.leave(ctx)
 		}
 	}
@@ -116,8 +116,6 @@ func (m *member) join(ctx context.Context) bool {
 	for _, p := range s.MemberAssignment {
 		m.assigned = append(m.assigned, int32(p))
 	}
-	m.joins++
-	m.w.joins.Add(1)
 	return true
 }
 
@@ -216,7 +214,7 @@ func (m *member) check(partition int32, got oneCommit) {
 		return
 	}
 	if got == *s.last {
-		m.w.checkedCommits.Add(1)
+		m.w.coverage.hit("offsets: read back")
 		return
 	}
 	for _, one := range s.unsure {
@@ -265,7 +263,7 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	}
 	r := resp.(*kmsg.OffsetCommitResponse)
 	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
-		m.w.fail(fmt.Errorf("an answer to OffsetCommit for another number of partitions"))
+		m.w.fail(fmt.Errorf("the OffsetCommit response has the wrong number of partitions"))
 		return false
 	}
 	if !m.goesOn(r.Topics[0].Partitions[0].ErrorCode) {
@@ -276,6 +274,6 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	m.groupCommits.mu.Lock()
 	defer m.groupCommits.mu.Unlock()
 	s.last, s.unclean, s.there = one, unclean, there
-	m.w.committed.Add(1)
+	m.w.coverage.hit("offsets: committed")
 	return true
 }

@@ -7,13 +7,9 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"strings"
-	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stelelog/stele/internal/kafka"
@@ -23,55 +19,14 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// The guarantees of TestClusterSim hold for tiered topics while the store fails, hangs, loses responses and applies
-// writes late. The checks in remoteTier hold after every write to the store (B-125, B-140).
-func TestTierSim(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400))
-	first, n := number("SEED", 1), number("SEEDS", 1)
-	total := map[string]int{}
-	for i := range n {
-		seed := uint64(first + i)
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			var w *world
-			synctest.Test(t, func(*testing.T) {
-				w = newTieredWorld(seed)
-				w.run()
-			})
-			if w.err != nil {
-				file := filepath.Join(os.TempDir(), fmt.Sprintf("tier-sim-%d.log", seed))
-				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)
-				t.Fatalf("seed %d: %v\nlog lines are in %s\n"+
-					"again: SEED=%[1]d go test ./test/sim/cluster -run TestTierSim", seed, w.err, file)
-			}
-			w.remote.seen["unclean elections"] = w.decided.unclean
-			w.remote.seen["rebuilds"] = w.lines.count("the earlier records are in the remote tier")
-			w.remote.seen["continuations"] = w.lines.count("continuing at the end of the remote log")
-			t.Logf("seed %d: %v", seed, w.remote.seen)
-			for what, count := range w.remote.seen {
-				total[what] += count
-			}
-		})
-	}
-	t.Logf("%d seeds: %v", n, total)
-	required := []string{"uploads", "deleted objects", "remote reads", "rebuilds"}
-	if n >= 20 {
-		required = append(required, "fenced writes", "truncations", "continuations")
-	}
-	for _, what := range required {
-		if total[what] == 0 && !t.Failed() {
-			t.Errorf("no %s were seen", what)
-		}
-	}
-}
-
-// remoteTier is the store of a tiered world, and what its checks remember. world.mu guards it.
+// remoteTier is a store that fails, hangs, loses responses and applies writes late. Its checks hold after every write
+// (B-125, B-140). world.mu guards it.
 type remoteTier struct {
 	w      *world
 	bucket tier.Bucket // without faults
 	rng    *rand.Rand
 	faults map[int]*storeFault // by host
 	logs   map[*partitionState]*remoteLog
-	seen   map[string]int
 }
 
 // remoteLog is the committed manifest of one partition.
@@ -80,6 +35,7 @@ type remoteLog struct {
 	referenced map[string]bool
 	highest    int64        // the highest end ever
 	lost       []tier.Entry // every lost range ever
+	truncated  bool
 }
 
 // storeFault affects a share of one host's requests.
@@ -99,46 +55,15 @@ const (
 
 var errStore = errors.New("503 from the simulated store")
 
-func newTieredWorld(seed uint64) *world {
-	w := newWorld(seed, newCoverage())
+func newRemoteTier(w *world) *remoteTier {
 	disk := vfs.NewMem()
 	if err := disk.MkdirAll("/bucket", 0o755); err != nil {
 		panic(err)
 	}
-	w.remote = &remoteTier{
+	return &remoteTier{
 		w: w, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
-		rng: rand.New(rand.NewPCG(seed, 0x7132)), faults: map[int]*storeFault{},
-		logs: map[*partitionState]*remoteLog{}, seen: map[string]int{},
-	}
-	w.settings = []string{
-		"remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket",
-		"remote.log.manager.task.interval.ms=2000", "remote.log.manager.orphan.check.interval.ms=40000",
-		"remote.log.index.file.cache.total.size.bytes=500000",
-		fmt.Sprint("follower.fetch.last.tiered.offset.enable=", seed%2 == 0),
-	}
-	return w
-}
-
-// configure adds the settings of a tiered topic.
-func (r *remoteTier) configure(k *topicKind, set func(name, value string)) {
-	set("remote.storage.enable", "true")
-	set("internal.segment.bytes", "1000")
-	set("local.retention.bytes", fmt.Sprint(r.w.seed%3*1000))
-	if k.name == "ledger" {
-		set("retention.bytes", "20000")
-	}
-}
-
-// injectFault makes the store fail for one host or for all.
-func (r *remoteTier) injectFault() {
-	w := r.w
-	f := &storeFault{kind: w.rng.IntN(storeFaultKinds), percent: []int{20, 50, 100}[w.rng.IntN(3)]}
-	d, only := w.upTo([]time.Duration{10 * time.Second, 45 * time.Second}[w.rng.IntN(5)/4]), w.rng.IntN(len(w.hosts)+2)
-	w.lines.logf("store fault %d for %d%% of the requests of node %d (0 or 5: all) for %s", f.kind, f.percent, only, d)
-	for _, h := range w.hosts {
-		if h.id == only || only < 1 || only > len(w.hosts) {
-			r.setFault(h.id, f, d)
-		}
+		rng: rand.New(rand.NewPCG(w.seed, 0x7132)), faults: map[int]*storeFault{},
+		logs: map[*partitionState]*remoteLog{},
 	}
 }
 
@@ -160,7 +85,7 @@ func (r *remoteTier) setFault(host int, f *storeFault, d time.Duration) {
 // without access to the store. Sometimes it fails in turn, so that the first history returns.
 func (r *remoteTier) electStaleReplicas() {
 	w, c := r.w, r.w.newClient("stale", 71)
-	for c.rest(w.load, 45*time.Second) {
+	for c.step(w.load, 25*time.Second) {
 		replicas, leader := w.replicasOf("events", int32(c.rng.IntN(2)))
 		stale := w.hosts[replicas[c.rng.IntN(len(replicas))]-1]
 		l := stale.now()
@@ -295,7 +220,7 @@ func (c storeClient) PutIf(ctx context.Context, key string, data []byte, expecte
 		version, err := c.bucket.Store.PutIf(context.Background(), key, data, expected)
 		written <- version
 		if p := c.partitionOf(key); p != nil && errors.Is(err, tier.ErrConflict) {
-			c.seen["fenced writes"]++
+			c.w.coverage.hit("tier: fenced writes")
 		} else if p != nil && err == nil {
 			if err := c.committed(p); err != nil {
 				c.w.failLocked(fmt.Errorf("manifest of %s by node %d: %w", p, c.l.h.id, err))
@@ -350,7 +275,7 @@ func (c storeClient) Delete(ctx context.Context, keys []string) error {
 			if p == nil {
 				continue
 			}
-			if c.seen["deleted objects"]++; name == "manifest" || c.log(p).referenced[name] {
+			if c.w.coverage.hit("tier: deleted objects"); name == "manifest" || c.log(p).referenced[name] {
 				c.w.failLocked(fmt.Errorf("node %d deletes %s, which %s needs", c.l.h.id, name, p))
 			}
 		}
@@ -406,7 +331,8 @@ func (r *remoteTier) committed(p *partitionState) error {
 		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
 	}
 	if m.End() < old.End() && old.End() > old.LogStart {
-		r.seen["truncations"]++
+		l.truncated = true
+		r.w.coverage.hit("tier: truncations")
 		r.w.lines.logf("the remote log of %s is truncated from %d to %d", p, old.End(), m.End())
 		if err := r.mayTruncate(p, old, m); err != nil {
 			return err
@@ -419,12 +345,12 @@ func (r *remoteTier) committed(p *partitionState) error {
 		l.referenced[e.Object] = true
 		switch {
 		case e.Lost() && !slices.Contains(l.lost, e):
-			r.seen["lost ranges"]++
-			if l.lost = append(l.lost, e); r.seen["truncations"] == 0 && len(p.uncleanIn) == 0 && r.w.eligible {
+			r.w.coverage.hit("tier: lost ranges")
+			if l.lost = append(l.lost, e); r.w.lossless || !l.truncated && len(p.uncleanIn) == 0 && r.w.eligible {
 				return fmt.Errorf("offsets %d to %d are lost without an unclean election", e.Start, e.End)
 			}
 		case !e.Lost() && !before[e.Object]:
-			r.seen["uploads"]++
+			r.w.coverage.hit("tier: uploads")
 			if err := r.checkObject(p, id, e); err != nil {
 				return err
 			}
@@ -440,7 +366,7 @@ func (r *remoteTier) mayTruncate(p *partitionState, old, m *tier.Manifest) error
 	}
 	last := old.Epochs[len(old.Epochs)-1].Epoch
 	lostData := slices.ContainsFunc(r.w.hosts, func(h *host) bool { return !h.lost(p.topic.kind.flush).IsZero() })
-	if !p.uncleanBetween(last, m.Owner.LeaderEpoch) && !lostData {
+	if r.w.lossless || !p.uncleanBetween(last, m.Owner.LeaderEpoch) && !lostData {
 		return fmt.Errorf("the end moves back from %d to %d after clean elections", old.End(), m.End())
 	}
 	return nil
@@ -474,7 +400,7 @@ func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found [
 					rec.id, old.id)
 			}
 			if rec.offset >= from {
-				found = append(found, entry{offset: rec.offset, id: rec.id, crc: b.crc, epoch: b.epoch})
+				found = append(found, entry{offset: rec.offset, id: rec.id, crc: b.crc, epoch: b.epoch, control: b.control})
 			}
 		}
 		return nil
@@ -557,7 +483,7 @@ func (r *remoteTier) fetch(h *host, p *partitionState, offset int64) (found []en
 // readRandomly reads remote records from random replicas until the load ends.
 func (r *remoteTier) readRandomly() {
 	w, c := r.w, r.w.newClient("history", 70)
-	for c.rest(w.load, time.Second) {
+	for c.step(w.load, time.Second) {
 		k, h := w.kinds[c.rng.IntN(len(w.kinds))], w.hosts[c.anyNode()-1]
 		w.mu.Lock()
 		p := w.decided.names[k.name].partitions[int32(c.rng.IntN(k.partitions))]
@@ -571,14 +497,12 @@ func (r *remoteTier) readRandomly() {
 		}
 		if pos := one.Positions(); pos.LogStart < pos.LocalLogStart {
 			found, _ := r.fetch(h, p, pos.LogStart+c.rng.Int64N(pos.LocalLogStart-pos.LogStart))
-			w.mu.Lock()
-			r.seen["remote reads"] += min(len(found), 1)
-			w.mu.Unlock()
+			w.coverage.add("tier: reads", min(len(found), 1))
 		}
 	}
 }
 
-// complete prepends the remote records to the mirror of a converged replica, so that the final census covers them.
+// complete prepends the remote records to the mirror of a converged replica, so that the final check covers them.
 func (r *remoteTier) complete(p *partitionState, m *mirror) error {
 	var remote []entry
 	start := m.p.Positions().LogStart
@@ -591,7 +515,7 @@ func (r *remoteTier) complete(p *partitionState, m *mirror) error {
 		} else if err == nil && r.skips(p.topic.id, p.id, offset) {
 			offset++
 		} else if failures++; failures > 40 {
-			return fmt.Errorf("census: offset %d of %s cannot be read on node %d: %v", offset, p, m.l.h.id, err)
+			return fmt.Errorf("final check: offset %d of %s cannot be read on node %d: %v", offset, p, m.l.h.id, err)
 		} else {
 			time.Sleep(time.Second)
 		}
@@ -607,7 +531,11 @@ func (r *remoteTier) garbage() string {
 	defer r.w.mu.Unlock()
 	for _, o := range r.list(clusterID + "/") {
 		p, name := r.partitionOf(o.Key), filepath.Base(o.Key)
-		if p != nil && name != "manifest" && !r.log(p).referenced[name] {
+		if p == nil || name == "manifest" || r.log(p).referenced[name] || strings.HasSuffix(name, ".replaced") {
+			continue
+		}
+		var start, epoch int32
+		if _, err := fmt.Sscanf(name, "%d-%d-", &start, &epoch); err != nil || epoch >= r.log(p).manifest.KeepBelowEpoch {
 			return o.Key
 		}
 	}

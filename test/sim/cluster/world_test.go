@@ -1,19 +1,20 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
@@ -22,17 +23,16 @@ import (
 
 // world is one run of the simulator.
 type world struct {
-	seed        uint64
-	rng         *rand.Rand // for faults; main goroutine only
-	controllers int
-	settings    []string // override those of nodeConfig
-	eligible    bool     // eligible leader replicas are kept
+	scenario
+	controllers int // the hosts 1 to controllers have that role
 	net         *simnet.Network
 	hosts       []*host
 	lines       *lines
 	kinds       []*topicKind
 	decided     *decisions
 	checker     *checker
+	history     *history
+	readers     *readers // nil without Go consumers
 	coverage    *coverage
 	remote      *remoteTier   // nil unless the topics are tiered
 	quiet       chan struct{} // closed when faults end, to trigger pending repairs
@@ -45,41 +45,50 @@ type world struct {
 	err       error
 	ordered   map[uint64]bool // the idempotent producers
 	abandoned map[uint64]bool // records that their producers gave up
-
-	ops, acked, shown, committed, checkedCommits, unplaced, restartedProducers, shownTruncations, endedByItself, joins, ghostsServed atomic.Int64
-	crashes, faults                                                                                                                  int
 }
 
-// topicKind is one topic of the simulation.
-type topicKind struct {
-	name       string
-	partitions int
-	replicas   int
-	minISR     int
-	unclean    bool
-	flush      bool // flush.messages=1
-	volatile   bool // it is deleted and made again, and its records are deleted
-}
+const hostCount = 4
 
-func newWorld(seed uint64, c *coverage) *world {
+func newWorld(s scenario) *world {
 	w := &world{
-		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: simnet.New(seed), lines: newLines(c),
-		coverage: c,
-		quiet:    make(chan struct{}), ordered: map[uint64]bool{}, abandoned: map[uint64]bool{},
-		kinds: []*topicKind{
-			{name: "orders", partitions: 2, replicas: 3, minISR: 2},
-			{name: "events", partitions: 2, replicas: 3, minISR: 1, unclean: true},
-			{name: "ledger", partitions: 1, replicas: 3, minISR: 2, flush: true},
-			{name: "scratch", partitions: 1, replicas: 2, minISR: 1, volatile: true},
-		},
+		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
+		history: &history{writes: map[uint64]*write{}}, quiet: make(chan struct{}), ordered: map[uint64]bool{},
+		abandoned: map[uint64]bool{},
 	}
-	w.eligible = seed%4 != 0
-	w.decided, w.checker = newDecisions(w), newChecker(w)
+	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
 	w.load, w.endLoad = context.WithCancel(context.Background())
-	for id := 1; id <= 4; id++ {
+	for id := 1; id <= hostCount; id++ {
 		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem()})
 	}
+	if s.voterChanges {
+		w.controllers = hostCount
+	}
+	if s.tiering {
+		w.remote = newRemoteTier(w)
+	}
 	return w
+}
+
+// tiers reports whether a partition has a remote tier.
+func (w *world) tiers(p *partitionState) bool {
+	return w.tiering && p.topic.kind != nil && !p.topic.kind.compacted
+}
+
+// compacts reports whether the cleaner runs on a partition.
+func (w *world) compacts(p *partitionState) bool {
+	return w.compaction && slices.Contains([]string{balances.name, offsetsTopic, transactionsTopic}, p.topic.name)
+}
+
+// partitionsOf returns the partitions of a topic in order, or none if it does not exist.
+func (w *world) partitionsOf(topic string) (all []*partitionState) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if t := w.decided.names[topic]; t != nil {
+		for id := range int32(len(t.partitions)) {
+			all = append(all, t.partitions[id])
+		}
+	}
+	return all
 }
 
 func (w *world) kindOf(name string) *topicKind {
@@ -152,7 +161,6 @@ func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32,
 		return
 	}
 	// The leader has stopped or resigned since responding, or it acknowledged records that it lacks.
-	w.unplaced.Add(1)
 	w.lines.logf("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -208,7 +216,6 @@ func (w *world) replicasOf(topic string, partition int32) (replicas []int32, lea
 
 // abandon notes records that their producer gives up: they may be written late, or never.
 func (w *world) abandon(ids []uint64) {
-	w.restartedProducers.Add(1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, id := range ids {
@@ -237,6 +244,9 @@ func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderA
 // allLost reports whether every ISR member has lost unsynced data since v. Without eligible leader replicas the last
 // ISR member is re-elected regardless, so a loss on any later leader suffices.
 func (w *world) allLost(p *partitionState, v *evidence) bool {
+	if w.lossless {
+		return false
+	}
 	flushed := p.topic.kind != nil && p.topic.kind.flush
 	if !w.eligible {
 		for epoch, leader := range p.leaders {
@@ -253,7 +263,12 @@ func (w *world) allLost(p *partitionState, v *evidence) bool {
 	return len(v.isr) > 0
 }
 
-// uncleanOffsets counts the unclean elections of the offsets topic.
+// uncleanSince reports whether an unclean election in the epochs (from, to] excuses a loss.
+func (w *world) uncleanSince(p *partitionState, from, to int32) bool {
+	return !w.lossless && p.uncleanBetween(from, to)
+}
+
+// uncleanOffsets counts the unclean elections of the offsets topic that excuse a loss.
 func (w *world) uncleanOffsets() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -261,7 +276,7 @@ func (w *world) uncleanOffsets() (n int) {
 		w.failLocked(err)
 	}
 	for _, t := range w.decided.topics {
-		if t.kind == nil {
+		if t.name == offsetsTopic && !w.lossless {
 			for _, p := range t.partitions {
 				n += len(p.uncleanIn)
 			}
@@ -275,7 +290,7 @@ func (w *world) offsets() (p *partitionState, now evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, t := range w.decided.topics {
-		if p := t.partitions[0]; t.kind == nil && p != nil {
+		if p := t.partitions[0]; t.name == offsetsTopic && p != nil {
 			return p, evidence{isr: p.isr, at: time.Now().Add(-5 * time.Second), low: p.leaderEpoch} // commit timeout
 		}
 	}
@@ -307,47 +322,53 @@ func (w *world) topicGone(id kafka.UUID) bool {
 }
 
 const (
-	faultTime = 10 * time.Minute
+	faultTime = 4 * time.Minute
 	// healTime bounds convergence after faults end.
 	healTime = 3 * time.Minute
+	// maxWrites is several times the network traffic of a run.
+	maxWrites = 300_000
 )
 
 // run is the whole simulation.
 func (w *world) run() {
 	defer w.end()
-	for _, h := range w.hosts {
-		h.start()
-	}
-	if !w.prepare() {
+	w.lines.logf("scenario: %+v", w.scenario)
+	w.countFeatures(w.coverage)
+	if err := w.prepare(); err != nil {
+		w.fail(fmt.Errorf("the cluster did not come up: %w", err))
 		return
-	}
-	if !w.eligible {
-		w.disableEligible()
 	}
 	w.startClients()
-	w.startAdmin()
-	if w.remote != nil {
-		w.running.Go(w.remote.readRandomly)
-		if w.seed%4 >= 2 {
-			w.running.Go(w.remote.electStaleReplicas)
+	began, checks := time.Now(), 0
+	for _, f := range w.plan() {
+		for due := began.Add(f.at); time.Now().Before(due); checks++ {
+			time.Sleep(min(time.Until(due), 1500*time.Millisecond))
+			w.check(checks%30 == 0 || w.lines.swapped.Swap(false))
 		}
-	}
-	end := time.Now().Add(faultTime)
-	for time.Now().Before(end) && w.failure() == nil {
-		time.Sleep(time.Duration(200+w.rng.IntN(2500)) * time.Millisecond)
-		w.injectFault()
-		if w.remote != nil && w.rng.IntN(10) == 0 {
-			w.remote.injectFault()
+		if w.failure() != nil {
+			return
 		}
-		w.check(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
-	}
-	if w.failure() != nil {
-		return
+		w.lines.logf("fault: %s: %s", f.kind, f.detail)
+		w.coverage.hit("faults: " + f.kind)
+		f.apply()
 	}
 	w.heal()
-	time.Sleep(10 * time.Second)
+	time.Sleep(15 * time.Second)
 	w.endLoad()
-	w.converge()
+	if !w.converge(w.readers) {
+		return
+	}
+	w.readers.close()
+	if w.readers != nil && !w.converge(nil) { // their last commits
+		return
+	}
+	w.check(true)
+	if w.lossless {
+		if err := w.checkHistory(); err != nil {
+			w.fail(err)
+		}
+	}
+	w.checkFinal()
 }
 
 func (w *world) check(whole bool) {
@@ -356,50 +377,62 @@ func (w *world) check(whole bool) {
 	if err := w.checker.check(whole); err != nil {
 		w.failLocked(err)
 	}
+	if writes, _ := w.net.Traffic(); writes > maxWrites {
+		w.failLocked(fmt.Errorf("%d network writes: a node or consumer sends requests in a busy loop", writes))
+	}
 }
 
-// prepare waits for the cluster and makes the topics.
-func (w *world) prepare() bool {
-	c := w.newClient("prepare", 99)
-	defer c.close()
-	for began := time.Now(); time.Since(began) < 2*time.Minute; {
-		time.Sleep(time.Second)
-		missing := 0
-		for _, k := range w.kinds {
-			w.check(false)
-			if t := w.decided.names[k.name]; t == nil || len(t.partitions) < k.partitions {
-				missing++
-				_ = w.createTopic(c, k)
+// prepare starts the cluster, creates the topics and sets the feature levels.
+func (w *world) prepare() error {
+	if w.voterChanges {
+		o := node.FormatOptions{MetadataVersion: metadata.LevelLatest, Standalone: true, FS: w.hosts[0].disks}
+		if _, _, err := node.Format(w.nodeConfig(1), o); err != nil {
+			return err
+		}
+	}
+	for _, h := range w.hosts {
+		h.start()
+	}
+	a, ctx := &admin{client: w.newClient("prepare", 99)}, context.Background()
+	defer a.close()
+	var steps []func() error
+	if w.voterChanges {
+		steps = append(steps, func() error { return a.addVoter(ctx, 2) }, func() error { return a.addVoter(ctx, 3) })
+	}
+	exists := func(topic string) error {
+		if w.check(false); len(w.partitionsOf(topic)) == 0 {
+			return fmt.Errorf("topic %s does not exist", topic)
+		}
+		return nil
+	}
+	for _, k := range w.kinds {
+		steps = append(steps, func() error {
+			if err := w.createTopic(a.client, k); exists(k.name) != nil {
+				return cmp.Or(err, exists(k.name))
 			}
-		}
-		if missing == 0 {
-			return true
+			return nil
+		})
+	}
+	if !w.eligible {
+		steps = append(steps, func() error { return a.downgrade(ctx, metadata.FeatureELR) })
+	}
+	if w.transactions && w.transactionVersion == 0 {
+		steps = append(steps, func() error { return a.downgrade(ctx, metadata.FeatureTransaction) })
+	}
+	for keyType, topic := range []string{groupKey: offsetsTopic, transactionKey: transactionsTopic} {
+		if topic == offsetsTopic || w.transactions {
+			steps = append(steps, func() error {
+				a.findCoordinator(ctx, int8(keyType), "any")
+				return cmp.Or(exists(topic), a.set(ctx, topic, "internal.segment.bytes", "4000"))
+			})
 		}
 	}
-	w.fail(errors.New("the cluster did not come up"))
-	return false
-}
-
-// disableEligible turns eligible leader replicas off.
-func (w *world) disableEligible() {
-	c := w.newClient("features", 98)
-	defer c.close()
-	for range 10 {
-		req := kmsg.NewPtrUpdateFeaturesRequest()
-		req.TimeoutMillis = 3000
-		f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-		f.Feature, f.MaxVersionLevel, f.UpgradeType = metadata.FeatureELR, 0, 2
-		req.FeatureUpdates = append(req.FeatureUpdates, f)
-		resp, err := c.request(context.Background(), c.anyNode(), 5*time.Second, req)
-		if err == nil && resp.(*kmsg.UpdateFeaturesResponse).ErrorCode == 0 {
-			return
+	for _, step := range steps {
+		if err := within(time.Minute, step); err != nil {
+			return err
 		}
-		if r, ok := resp.(*kmsg.UpdateFeaturesResponse); ok && r.ErrorMessage != nil {
-			w.lines.logf("features: error %d, %s", r.ErrorCode, *r.ErrorMessage)
-		}
-		time.Sleep(time.Second)
 	}
-	w.fail(errors.New("eligible leader replicas cannot be turned off"))
+	return nil
 }
 
 func (w *world) createTopic(c *client, k *topicKind) error {
@@ -413,10 +446,16 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 		t.Configs = append(t.Configs, one)
 	}
 	set("min.insync.replicas", fmt.Sprint(k.minISR))
-	if w.remote != nil {
-		w.remote.configure(k, set)
-	} else {
-		set("internal.segment.bytes", "20000")
+	set("internal.segment.bytes", fmt.Sprint(w.segmentBytes))
+	if k.compacted {
+		set("cleanup.policy", "compact")
+		set("segment.ms", "5000")
+	} else if w.tiering {
+		set("remote.storage.enable", "true")
+		set("segment.ms", "20000")
+		if k.flush {
+			set("retention.bytes", "8000")
+		}
 	}
 	if k.unclean {
 		set("unclean.leader.election.enable", "true")
@@ -438,47 +477,52 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 // startClients begins the load.
 func (w *world) startClients() {
 	number := uint64(0)
-	client := func() *client {
+	client := func(role string) *client {
 		number++
-		return w.newClient(fmt.Sprintf("client-%d", number), number)
+		return w.newClient(fmt.Sprint(role, "-", number), number)
 	}
-	produce := func(kind int, acks int16, idempotent bool, pace time.Duration) {
-		p := &producer{
-			client: client(), kind: w.kinds[kind], acks: acks, idempotent: idempotent, number: number, pace: pace,
+	start := func(run func(context.Context)) { w.running.Go(func() { run(w.load) }) }
+	produce := func(kind int, acks int16, pace time.Duration) {
+		p := &producer{client: client("producer"), kind: w.kinds[kind], acks: acks, idempotent: acks == -1, pace: pace}
+		w.ordered[p.number] = p.idempotent
+		start(p.run)
+	}
+	produce(orders, -1, 400*time.Millisecond)
+	produce(orders, -1, 600*time.Millisecond)
+	produce(orders, 1, 900*time.Millisecond)
+	produce(events, -1, 600*time.Millisecond)
+	produce(events, 1, 600*time.Millisecond)
+	produce(ledger, -1, 600*time.Millisecond)
+	produce(scratch, -1, 900*time.Millisecond)
+	for i, k := range w.kinds[:scratch+1] {
+		start((&consumer{
+			client: client("consumer"), kind: k, group: fmt.Sprint("group-", i), pace: 500 * time.Millisecond,
+		}).run)
+	}
+	commits := &groupCommits{state: map[int32]*committed{}}
+	for range 2 {
+		start((&member{groupCommits: commits, consumer: &consumer{
+			client: client("member"), kind: w.kinds[orders], group: "members", pace: 900 * time.Millisecond,
+		}}).run)
+	}
+	start((&admin{client: client("admin")}).run)
+	if w.transactions {
+		for _, newer := range []bool{false, true, true} {
+			p := &writer{client: client("writer"), newer: newer && w.transactionVersion == 2}
+			p.transactionalID = p.name
+			start(p.run)
 		}
-		w.ordered[number] = idempotent
-		w.running.Go(func() { p.run(w.load) })
 	}
-	produce(0, -1, true, 400*time.Millisecond)
-	produce(0, -1, true, 600*time.Millisecond)
-	produce(0, 1, false, 900*time.Millisecond)
-	produce(1, -1, true, 600*time.Millisecond)
-	produce(1, 1, false, 600*time.Millisecond)
-	produce(2, -1, true, 600*time.Millisecond)
-	produce(3, -1, true, 900*time.Millisecond)
-	for i, k := range []int{0, 1, 2, 3} {
-		c := &consumer{
-			client: client(), kind: w.kinds[k], group: fmt.Sprintf("group-%d", i), pace: 500 * time.Millisecond,
+	if w.compaction {
+		start((&writer{client: client("writer")}).run)
+	}
+	if w.tiering {
+		w.running.Go(w.remote.readRandomly)
+		if w.seed%4 == 2 { // not lossless
+			w.running.Go(w.remote.electStaleReplicas)
 		}
-		w.running.Go(func() { c.run(w.load) })
 	}
-}
-
-// startAdmin starts the admin and group workloads.
-func (w *world) startAdmin() {
-	a := &admin{client: w.newClient("admin", 50)}
-	w.running.Go(func() { a.run(w.load) })
-	book := &groupCommits{state: map[int32]*committed{}}
-	for n := range uint64(2) {
-		m := &member{
-			groupCommits: book,
-			consumer: &consumer{
-				client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members",
-				pace: 900 * time.Millisecond,
-			},
-		}
-		w.running.Go(func() { m.run(w.load) })
-	}
+	w.readers = w.startReaders()
 }
 
 // heal ends all faults.
@@ -497,25 +541,28 @@ func (w *world) heal() {
 	}
 }
 
-// converge waits until all replicas have caught up and checks that they are identical.
-func (w *world) converge() {
+// converge checks liveness: it waits until every partition has a leader, all replicas have caught up, every transaction
+// has ended and the Go consumers have read everything.
+func (w *world) converge(group *readers) bool {
 	operator := &admin{client: w.newClient("operator", 51)}
 	defer operator.close()
 	why := ""
 	for began := time.Now(); time.Since(began) < healTime; {
 		time.Sleep(2 * time.Second)
-		w.check(false)
-		if w.failure() != nil {
-			return
+		if w.check(false); w.failure() != nil {
+			return false
 		}
 		if why = w.notConverged(); why == "" {
-			w.check(true)
-			w.checkFinal()
-			return
+			why = cmp.Or(w.openTransaction(operator.client), group.behind())
+			synctest.Wait()
+			if why = cmp.Or(why, w.notConverged()); why == "" {
+				return true
+			}
 		}
 		operator.giveUpWipedLeaders(context.Background())
 	}
-	w.fail(fmt.Errorf("not whole %s after all faults were over: %s", healTime, why))
+	w.fail(fmt.Errorf("the cluster has not converged %s after the last fault: %s", healTime, why))
+	return false
 }
 
 // notConverged returns why the cluster has not converged, or "".
@@ -545,7 +592,8 @@ func (w *world) notConverged() string {
 				if end < 0 {
 					end = pos.End
 				}
-				if one.Err() != nil || pos.End != end || pos.HighWatermark != end {
+				if one.Err() != nil || pos.End != end || pos.HighWatermark != end ||
+					w.lossless && pos.LastStable != end {
 					return fmt.Sprintf("%s on %d: %+v, another's end is %d, error %v", p, id, pos, end, one.Err())
 				}
 			}
@@ -566,14 +614,17 @@ func (w *world) checkFinal() {
 			continue
 		}
 		for _, p := range t.partitions {
+			if w.compacts(p) {
+				continue // see checkHistory
+			}
 			var first *mirror
 			for _, id := range p.replicas {
 				m := w.checker.mirrors[mirrorKey{w.hosts[id-1].now(), p}]
 				if m == nil {
-					w.fail(fmt.Errorf("census: %s on broker %d was not read", p, id))
+					w.fail(fmt.Errorf("final check: %s on broker %d was not read", p, id))
 					return
 				}
-				if w.remote != nil && t.kind != nil {
+				if w.tiers(p) {
 					if err := w.remote.complete(p, m); err != nil {
 						w.fail(err)
 						return
@@ -591,15 +642,15 @@ func (w *world) checkFinal() {
 					return m.entries[i:]
 				}
 				if !slices.Equal(from(first), from(m)) {
-					w.fail(fmt.Errorf("census: %s differs between brokers %d and %d", p, first.l.h.id, id))
+					w.fail(fmt.Errorf("final check: %s differs between brokers %d and %d", p, first.l.h.id, id))
 				}
 			}
 			for i := range p.evidence {
 				v := &p.evidence[i]
 				if e, ok := first.at(v.offset); (!ok || e.id != v.id) && v.offset >= first.start &&
-					!p.uncleanBetween(v.low, p.leaderEpoch) && !w.allLost(p, v) &&
+					!w.uncleanSince(p, v.low, p.leaderEpoch) && !w.allLost(p, v) &&
 					!w.remote.skips(t.id, p.id, v.offset) {
-					w.fail(fmt.Errorf("census: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what,
+					w.fail(fmt.Errorf("final check: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what,
 						v.low))
 				}
 			}
@@ -617,6 +668,9 @@ func (w *world) once(p *partitionState, m *mirror) {
 	defer w.mu.Unlock()
 	last, seen := map[uint64]uint64{}, map[uint64]int64{}
 	for _, e := range m.entries {
+		if e.control {
+			continue
+		}
 		if before, twice := seen[e.id]; twice {
 			w.failLocked(fmt.Errorf("P11: %s: record %x is at offset %d and at offset %d", p, e.id, before, e.offset))
 			return
@@ -638,6 +692,7 @@ func (w *world) once(p *partitionState, m *mirror) {
 // end stops everything and waits for it.
 func (w *world) end() {
 	w.endLoad()
+	w.readers.close()
 	select {
 	case <-w.quiet:
 	default:
@@ -654,4 +709,7 @@ func (w *world) end() {
 		}
 	}
 	w.running.Wait()
+	time.Sleep(time.Minute) // timers of closed clients expire
+	writes, checksum := w.net.Traffic()
+	w.lines.logf("%d network writes, with checksum %08x", writes, checksum)
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -28,6 +29,8 @@ type Network struct {
 	slow      map[int]time.Duration
 	dark      map[int]bool // powered off: dials time out
 	port      int
+	writes    int
+	checksum  uint32
 }
 
 func New(seed uint64) *Network {
@@ -36,6 +39,13 @@ func New(seed uint64) *Network {
 		conns:   map[*conn]struct{}{},
 		blocked: map[[2]int]int{}, slow: map[int]time.Duration{}, dark: map[int]bool{}, port: 20000,
 	}
+}
+
+// Traffic returns the number of writes so far, and a checksum of their bytes in order.
+func (n *Network) Traffic() (writes int, checksum uint32) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.writes, n.checksum
 }
 
 // Host is one process's attachment to the network.
@@ -138,13 +148,13 @@ func (n *Network) latencyLocked(from, to int) time.Duration {
 	return d + n.slow[from] + n.slow[to]
 }
 
-// hostOf reads the host's number out of an address like n3:9092.
+// hostOf reads the host's number out of an address like n3:9092 or 10.0.0.3:9092.
 func hostOf(addr string) (int, error) {
 	name, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		return 0, err
 	}
-	return strconv.Atoi(strings.TrimPrefix(name, "n"))
+	return strconv.Atoi(strings.TrimPrefix(strings.TrimPrefix(name, "n"), "10.0.0."))
 }
 
 var errUnplugged = errors.New("the process is dead")
@@ -158,6 +168,7 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	addr = strings.Replace(addr, "10.0.0.", "n", 1)
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	n.mu.Lock()
@@ -398,6 +409,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	case c.peer.silent:
 		return len(p), nil
 	}
+	c.n.writes++
+	c.n.checksum = crc32.Update(c.n.checksum, crc32.IEEETable, p)
 	at := time.Now().Add(c.n.latencyLocked(c.host, c.peer.host))
 	if k := len(c.peer.in); k > 0 && c.peer.in[k-1].at.After(at) {
 		at = c.peer.in[k-1].at

@@ -1,0 +1,143 @@
+// Command replay runs the cluster simulator with a deterministic Go scheduler, so that a seed gives the same trace in
+// every run. Its arguments are passed to go test. Run it from the module root:
+//
+//	SEED=17 SEEDS=1 go run ./test/sim/replay -run TestClusterSim -v
+//
+// Virtual time leaves four sources of nondeterminism: garbage collection, preemption, addresses, and the runtime's random
+// numbers, which order maps, select cases and timers. The simulator runs each seed in a process with one P and no
+// garbage collection. This command removes the rest by compiling with edited copies of a few runtime files (go build
+// -overlay). It does not change the Go installation, which must be outside the module cache. The first run recompiles
+// all packages.
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+)
+
+// generator is added to the runtime. It replaces the per-thread generators in a process that has turned off
+// asynchronous preemption, as the simulator's workers do. They have one P, so the state needs no lock.
+const generator = `
+var replayState uint64
+
+//go:nosplit
+func replayRand() uint64 {
+	replayState += 0x9e3779b97f4a7c15
+	hi, lo := math.Mul64(replayState, replayState^0xd1342543de82ef95)
+	return hi ^ lo
+}
+
+`
+
+// hasher is added to the runtime's maps. Addresses vary between runs, so they must not decide the order of iteration.
+// Lookups in these maps become linear, which is acceptable at the simulator's size.
+const hasher = `
+func replayHasher(typ *abi.MapType) func(unsafe.Pointer, uintptr) uintptr {
+	if kind := typ.Key.Kind(); kind == abi.Pointer || kind == abi.Chan || kind == abi.Interface {
+		return func(_ unsafe.Pointer, seed uintptr) uintptr { return seed }
+	}
+	return typ.Hasher
+}
+`
+
+// An edit replaces every occurrence of a text in a file of the standard library. An empty text appends.
+type edit struct{ file, old, new string }
+
+func atStart(file, signature, statement string) edit {
+	return edit{file, signature + " {\n", signature + " {\n" + statement + "\n"}
+}
+
+const maps = "internal/runtime/maps/"
+
+var edits = []edit{
+	// Random numbers. The cheap generator is also used for profiling, which depends on real time.
+	{"runtime/rand.go", "", generator},
+	atStart("runtime/rand.go", "func rand() uint64", "if debug.asyncpreemptoff != 0 { return replayRand() }"),
+	atStart("runtime/synctest.go", "func synctestRun(f func())", "replayState = 0"),
+	{"runtime/select.go", "cheaprandn(", "randn("},
+	// Simultaneous timers. A select starts its timers in the order of their addresses, so draw at creation instead.
+	{"runtime/time.go", "t.rand = cheaprand()", ""},
+	atStart("runtime/time.go", "func (t *timer) init(f func(arg any, seq uintptr, delay int64), arg any)",
+		"t.rand = rand32()"),
+
+	// The order of maps.
+	{"runtime/rand.go", "globalRand.state.Init(*seed)", "globalRand.state.Init([32]byte{})"},
+	{maps + "map.go", "", hasher},
+	{maps + "map.go", "typ.Hasher(", "replayHasher(typ)("},
+	{maps + "table.go", "typ.Hasher(", "replayHasher(typ)("},
+	{maps + "runtime.go", "typ.Hasher(", "replayHasher(typ)("},
+	{maps + "runtime_fast64.go", "typ.Hasher(", "replayHasher(typ)("},
+	{maps + "table.go", "maxTableCapacity = 1024", "maxTableCapacity = 1 << 15"}, // equal hashes cannot be split
+
+	// Preemption, and the fairness rules that depend on real time or on the process's earlier history.
+	atStart("runtime/proc.go", "func retake(now int64) uint32", "if debug.asyncpreemptoff != 0 { return 0 }"),
+	{"runtime/proc.go", "pp.schedtick%61 == 0", "debug.asyncpreemptoff == 0 && pp.schedtick%61 == 0"},
+	atStart("runtime/sema.go", "func internal_sync_nanotime() int64", "if debug.asyncpreemptoff != 0 { return 1 }"),
+
+	// Shuffle the run queue as under the race detector, so that seeds differ in their interleavings.
+	{"runtime/proc.go", "randomizeScheduler = raceenabled", "randomizeScheduler = true"},
+	{"runtime/proc.go", "cheaprandn(i + 1)", "randn(i + 1)"},
+}
+
+func main() {
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "replay:", err)
+		os.Exit(1)
+	}
+}
+
+func run() error {
+	dir, err := os.MkdirTemp("", "stele-replay-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	overlay, err := writeOverlay(dir)
+	if err != nil {
+		return err
+	}
+	cmd := exec.Command("go", append([]string{
+		"test", "-count=1", "-vet=off", "-overlay", overlay, "./test/sim/cluster",
+	}, os.Args[1:]...)...)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "STELE_SIM_REPLAY=1")
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	return cmd.Run()
+}
+
+// writeOverlay writes the edited files to dir and returns the path of the overlay description.
+func writeOverlay(dir string) (string, error) {
+	root, err := exec.Command("go", "env", "GOROOT").Output()
+	if err != nil {
+		return "", fmt.Errorf("go env GOROOT: %w", err)
+	}
+	replace := map[string]string{}
+	for _, e := range edits {
+		original := filepath.Join(strings.TrimSpace(string(root)), "src", e.file)
+		data, err := os.ReadFile(cmp.Or(replace[original], original))
+		if err != nil {
+			return "", err
+		}
+		if !strings.Contains(string(data), e.old) {
+			return "", fmt.Errorf("%s does not contain %q; update test/sim/replay for this Go version", original, e.old)
+		}
+		text := string(data) + e.new
+		if e.old != "" {
+			text = strings.ReplaceAll(string(data), e.old, e.new)
+		}
+		replace[original] = filepath.Join(dir, strings.ReplaceAll(e.file, "/", "-"))
+		if err := os.WriteFile(replace[original], []byte(text), 0o644); err != nil {
+			return "", err
+		}
+	}
+	description, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		return "", err
+	}
+	path := filepath.Join(dir, "overlay.json")
+	return path, os.WriteFile(path, description, 0o644)
+}
