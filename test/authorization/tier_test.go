@@ -1,12 +1,16 @@
 package authorization
 
 import (
+	"log/slog"
+	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // A chosen topic ID gives access to that topic's remote records, and the request can also create credentials.
@@ -39,4 +43,19 @@ func TestTierStatusNeedsDescribe(t *testing.T) {
 	c.allow("bob", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeCluster}, "*")
 	c.expect("bob", "", status(`[]`), nil)
 	c.expect("bob", "", status(`[`), kerr.InvalidRequest)
+}
+
+func TestEventsWithErrorsOfTheStoreNeedDescribeOnTheCluster(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	c.allow("alice", onTopic(read), "*")
+	for _, reason := range []ledger.Reason{ledger.RemoteStoreFailed, ledger.RemoteObjectDamaged} {
+		ledger.Record(c.node.Ledger().Logger(slog.New(slog.DiscardHandler)), ledger.Entry{
+			Topic: "open", Reason: reason, Cause: "s3://private-bucket", Info: ledger.TierInfo{},
+		})
+	}
+	if strings.Contains(c.events("alice"), "private-bucket") {
+		t.Error("the events reveal the store")
+	}
+	testutil.Contains(t, c.events("admin"), "private-bucket")
 }
