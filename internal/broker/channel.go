@@ -59,6 +59,11 @@ func newChannel(
 // Do retries req until the active controller responds, ctx is done or the channel is closed. The response may have any
 // error code except NOT_CONTROLLER.
 func (c *channel) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	return c.doUntil(ctx, nil, req)
+}
+
+// doUntil is like Do, but starts no further attempt once abandoned is closed.
+func (c *channel) doUntil(ctx context.Context, abandoned <-chan struct{}, req kmsg.Request) (kmsg.Response, error) {
 	var last error
 	for {
 		_, changed := c.target()
@@ -69,6 +74,8 @@ func (c *channel) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, erro
 		last = err
 		select {
 		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w", ErrNoController, last)
+		case <-abandoned:
 			return nil, fmt.Errorf("%w: %w", ErrNoController, last)
 		case <-c.life.Done():
 			return nil, fmt.Errorf("%w: %w", ErrNoController, net.ErrClosed)

@@ -21,6 +21,8 @@ type Forwarded struct {
 	ClientAddress net.IP
 	// DelegationToken is set if the client authenticated with a token of the principal.
 	DelegationToken bool
+	// Disconnected, unless nil, is closed when the client is gone. That ends the retries, but not an attempt in progress.
+	Disconnected <-chan struct{}
 	// OnDenials, unless nil, receives the tagged field wire.TagDenials if the response has it.
 	OnDenials func(field []byte)
 }
@@ -36,7 +38,7 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	req.RequestData = f.Request
 	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName, f.DelegationToken)
 	req.ClientHostAddress = rawAddress(f.ClientAddress)
-	resp, err := b.forwarding.Do(ctx, req)
+	resp, err := b.forwarding.doUntil(ctx, f.Disconnected, req)
 	if err != nil {
 		return nil, err
 	}

@@ -134,7 +134,12 @@ func (r *Request) Hold(n int64, longPoll bool) error {
 		r.ctx, r.cancel = context.WithCancel(c.handling)
 		r.handling.preemptible(true, r.cancel)
 	} else if r.Scope == wire.ScopeBroker {
-		r.handling.preemptible(false, func() { c.kill(errPreempted) })
+		preempted, cancel := context.WithCancel(c.srv.running)
+		r.preempted, r.cancel = preempted, cancel
+		r.handling.preemptible(false, func() {
+			c.kill(errPreempted)
+			cancel()
+		})
 	}
 	return nil
 }

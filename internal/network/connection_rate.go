@@ -42,7 +42,7 @@ func (s *Server) paceConnection(ln *listener, nc net.Conn) bool {
 		s.metrics.acceptDelayMillis.Add(uint64(ceilMillis(delay)))
 		select {
 		case <-time.After(delay):
-		case <-s.draining:
+		case <-s.running.Done():
 		}
 	}
 	return true

@@ -61,7 +61,7 @@ func decodeCost(key int16, size int, requestMemory int64) (int64, error) {
 	case keySyncGroup:
 		cost += n * syncGroupAmplification
 	case int16(kmsg.Envelope):
-		// Rejecting a request that the broker admitted would close the connection that all its clients share.
+		// A controller accepts every request that a broker with the same limit admits.
 		slack += cost + envelopeOverhead*kmsgAmplification
 		fallthrough
 	default:

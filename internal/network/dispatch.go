@@ -67,6 +67,9 @@ type Request struct {
 	ctx    context.Context // set only for a preemptible long poll
 	cancel context.CancelFunc
 
+	preempted context.Context // set only for another preemptible request; see DetachedContext
+	tooCostly error           // set for an Envelope whose content must not be decoded
+
 	budgets                                *budgets
 	receiving, admitted, handling, sending *grant        // admitted is from the appending or the decoding budget
 	allowance                              int64         // bytes of the connection's requestAllowance
@@ -86,6 +89,19 @@ func (r *Request) Context() context.Context {
 	return r.conn.handling
 }
 
+// DetachedContext is like Context, but does not end when the client disconnects. A handler uses it to wait for the result
+// of a change, so that a client cannot avoid the audit event by disconnecting. The caller must bound the wait.
+func (r *Request) DetachedContext() context.Context {
+	if r.Forwarded { // the broker records the event, or sends the request again
+		return r.Context()
+	}
+	r.stopClock()
+	if r.preempted != nil {
+		return r.preempted
+	}
+	return r.conn.srv.running
+}
+
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
 
@@ -96,7 +112,7 @@ func (r *Request) Frame() []byte { return r.body.B }
 var ErrNotForwardable = errors.New("the API cannot be forwarded")
 
 // Unwrap decodes the frame inside the Envelope r (KIP-590) as a request from the given client, with the same checks as
-// a direct request. The error is ErrNotForwardable, *UnsupportedError or a decoding error.
+// a direct request. The error is ErrNotForwardable, *UnsupportedError, *TooCostlyError or a decoding error.
 func (r *Request) Unwrap(
 	frame []byte, principal security.Principal, client net.IP, forwardable func(key int16) bool,
 ) (*Request, error) {
@@ -105,6 +121,8 @@ func (r *Request) Unwrap(
 	switch {
 	case err != nil:
 		return nil, err
+	case r.tooCostly != nil:
+		return nil, r.tooCostly
 	case !forwardable(h.Key):
 		return nil, ErrNotForwardable
 	case !r.conn.ln.handlers.supports(h.Key, h.Version):

@@ -78,7 +78,7 @@ func (s *Server) accept(ln *listener) {
 			s.log.Warn("accept failed; retrying", "listener", ln.name, "cause", err, "pause", pause)
 			select {
 			case <-time.After(pause):
-			case <-s.draining:
+			case <-s.running.Done():
 				return
 			}
 			continue
@@ -99,7 +99,7 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	from := ip.String()
 	c := s.newConn(ln, nc, ip)
 	if ln.pending != nil {
-		ln.pending.awaitSlot(s.draining)
+		ln.pending.awaitSlot(s.running.Done())
 	}
 	limit, value := s.register(c, from)
 	if limit == "max.connections" && s.evictStalled(ln) {

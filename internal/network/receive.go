@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -53,7 +55,11 @@ func (c *conn) readBody(r *Request) error {
 	}
 	cost, err := decodeCost(r.Key, r.Size, limit)
 	if err != nil {
-		return err
+		// A broker may admit more than this node does. Its connection must stay open, because all its clients share it.
+		if r.Key != int16(kmsg.Envelope) || !c.isNode() {
+			return err
+		}
+		r.tooCostly, cost = err, int64(wire.BufferSize(r.Size))
 	}
 	first := min(wire.FrameSizeBytes+r.Size, firstBytes)
 	for c.r.Buffered() < first {

@@ -127,7 +127,8 @@ type Server struct {
 	listeners []*listener
 	accepting sync.WaitGroup
 	serving   sync.WaitGroup
-	draining  chan struct{}
+	running   context.Context // ends when Shutdown begins
+	stop      context.CancelCauseFunc
 
 	mu      sync.Mutex // guards the fields below; never held over IO
 	conns   map[*conn]struct{}
@@ -139,9 +140,9 @@ type Server struct {
 // for a listener type.
 func New(o Options) *Server {
 	s := &Server{
-		opts: o.withDefaults(), draining: make(chan struct{}),
-		conns: make(map[*conn]struct{}), batches: make(chan struct{}, maxBatches),
+		opts: o.withDefaults(), conns: make(map[*conn]struct{}), batches: make(chan struct{}, maxBatches),
 	}
+	s.running, s.stop = context.WithCancelCause(context.Background())
 	s.quotas = map[wire.Scope]*connectionQuota{
 		wire.ScopeBroker: newConnectionQuota(*s.opts.Limits), wire.ScopeController: newConnectionQuota(*s.opts.Limits),
 	}
@@ -222,16 +223,13 @@ func (s *Server) Connections() int {
 // first, it aborts the remaining connections and returns ctx's error. It always waits for the server's goroutines.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
-	first := !s.stopped
 	s.stopped = true
 	conns := make([]*conn, 0, len(s.conns))
 	for c := range s.conns {
 		conns = append(conns, c)
 	}
 	s.mu.Unlock()
-	if first {
-		close(s.draining)
-	}
+	s.stop(errShutdown)
 	for _, ln := range s.listeners {
 		_ = ln.l.Close() // stops accept; open connections are unaffected
 	}

@@ -46,7 +46,7 @@ func (n *Node) listenHTTP() error {
 	metrics.Register(n.collectCertificates)
 	pages := telemetry.Handler(metrics, n.readiness)
 	pages.Handle("/debug/pprof/", n.forAdministrators(telemetry.Profiles()))
-	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
+	pages.Handle("GET /metrics/partitions", telemetry.LimitScrapes(http.HandlerFunc(n.partitionMetrics)))
 	endpoint, err := telemetry.Start(n.listenHTTPSocket, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
 		// Kafka configurations for several nodes on one machine do not set http.listen, and must still start.

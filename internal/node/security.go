@@ -146,14 +146,22 @@ func every(ctx context.Context, f func()) {
 
 // warnOfUnusedSecurity logs TLS and SASL settings that no listener uses, since their operator believes the node secured.
 func (n *Node) warnOfUnusedSecurity(uses []authn.ListenerOptions) {
+	// The first entry of a name counts, so this one applies only if the HTTP listener has no TLS.
+	uses = append(slices.Clip(uses), authn.ListenerOptions{Name: config.HTTPListener, Protocol: config.Plaintext})
 	for kind, used := range map[string]func(config.SecurityProtocol) bool{
 		"ssl.": config.SecurityProtocol.TLS, "sasl.": config.SecurityProtocol.SASL,
 	} {
-		if slices.ContainsFunc(uses, func(o authn.ListenerOptions) bool { return used(o.Protocol) }) {
-			continue
-		}
+		anyUses := slices.ContainsFunc(uses, func(o authn.ListenerOptions) bool { return used(o.Protocol) })
 		for _, name := range n.config.GivenNames() {
-			if d, ok := config.LookupBroker(name); ok && d.IsListenerSecurity() && strings.Contains("."+name, "."+kind) {
+			if d, ok := config.LookupBroker(name); !ok || !d.IsListenerSecurity() || !strings.Contains("."+name, "."+kind) {
+				continue
+			}
+			// A prefix may also name a listener of other nodes, in a file that all nodes share.
+			at := slices.IndexFunc(uses, func(o authn.ListenerOptions) bool { return o.Name == config.ListenerOf(name) })
+			if at >= 0 && !used(uses[at].Protocol) {
+				n.logger.Warn("setting ignored", "name", name, "cause", "the security protocol of its listener does not "+
+					"use it; see listener.security.protocol.map and http.security.protocol")
+			} else if !anyUses {
 				n.logger.Warn("setting ignored", "name", name,
 					"cause", "no listener has a security protocol that uses it; see listener.security.protocol.map")
 			}

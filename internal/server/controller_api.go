@@ -170,7 +170,7 @@ func withRequestTimeout(r *network.Request) (context.Context, context.CancelFunc
 	if named, ok := r.Msg.(interface{ Timeout() int32 }); ok && named.Timeout() > 0 {
 		wait = min(wait, max(time.Second, time.Duration(named.Timeout())*time.Millisecond))
 	}
-	return context.WithTimeout(r.Context(), wait)
+	return context.WithTimeout(r.DetachedContext(), wait)
 }
 
 // faultCode returns the error code of one item's result, or 0 for nil.

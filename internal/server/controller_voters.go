@@ -37,7 +37,7 @@ func (a *ControllerAPI) addVoter(r *network.Request) (kmsg.Response, error) {
 	for _, l := range req.Listeners {
 		voter.Endpoints = append(voter.Endpoints, metadata.VoterEndpoint{Name: l.Name, Host: l.Host, Port: l.Port})
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), time.Duration(max(req.TimeoutMillis, 0))*time.Millisecond)
+	ctx, cancel := context.WithTimeout(r.DetachedContext(), time.Duration(max(req.TimeoutMillis, 0))*time.Millisecond)
 	defer cancel()
 	for _, known := range a.host.Status().Voters {
 		if known.VoterID == voter.VoterID {
@@ -56,7 +56,7 @@ func (a *ControllerAPI) removeVoter(r *network.Request) (kmsg.Response, error) {
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), voterTimeout)
+	ctx, cancel := context.WithTimeout(r.DetachedContext(), voterTimeout)
 	defer cancel()
 	return req.ResponseKind(), a.host.RemoveVoter(ctx, req.VoterID, req.VoterDirectoryID)
 }

@@ -40,6 +40,8 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	})
 	if errors.Is(err, network.ErrNotForwardable) {
 		return nil, kerr.InvalidRequest
+	} else if _, tooCostly := errors.AsType[*network.TooCostlyError](err); tooCostly {
+		return nil, kerr.MessageTooLarge
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}

@@ -66,13 +66,13 @@ func mutationThrottle(r *network.Request, response []byte) time.Duration {
 
 // forwardFrame sends an encoded request, without its size prefix, to the active controller on behalf of r's client.
 func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
+	ctx, cancel := context.WithTimeout(r.DetachedContext(), forwardTimeout)
 	defer cancel()
 	before := a.image()
 	response, err := a.Broker.Forward(ctx, broker.Forwarded{
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
-		DelegationToken: r.DelegationToken,
-		OnDenials:       func(field []byte) { auditForwardedDenials(r, field) },
+		DelegationToken: r.DelegationToken, Disconnected: r.Context().Done(),
+		OnDenials: func(field []byte) { auditForwardedDenials(r, field) },
 	})
 	if err == nil {
 		recordForwardedChanges(r, before, response)
@@ -87,6 +87,8 @@ func notForwarded(r *network.Request, err error) network.Response {
 	}
 	if errors.Is(err, broker.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
 		err = kerr.RequestTimedOut
+	} else if errors.Is(err, kerr.MessageTooLarge) {
+		err = kerr.MessageTooLarge
 	} else {
 		err = kerr.UnknownServerError
 	}

@@ -272,7 +272,7 @@ func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsReque
 		out.Group = id
 		if !authorizeGroup(r, security.Delete, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
-		} else if reply, err := a.Groups.DeleteGroup(r.Context(), id); err != nil {
+		} else if reply, err := a.Groups.DeleteGroup(r.DetachedContext(), id); err != nil {
 			out.ErrorCode = errorCode(err)
 		} else {
 			out.ErrorCode = errorCode(reply.Err)

@@ -49,6 +49,8 @@ func permitsEvent(r *network.Request, e *ledger.Event) bool {
 	switch {
 	case e.Topic == "" && e.Group == "", e.Kind == ledger.Denied: // these can name other resources, or ACLs
 		return false
+	case e.Reason == ledger.RemoteStoreFailed, e.Reason == ledger.RemoteObjectDamaged: // see describeTier
+		return false
 	case e.Kind == ledger.ConfigChange:
 		op = security.DescribeConfigs
 	}
@@ -131,6 +133,9 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 	case *kmsg.DeleteRecordsResponse:
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
+				if p.ErrorCode == kerr.RequestTimedOut.Code { // only the wait for the followers failed
+					done(0, ledger.RecordsDeleted, t.Topic, &p.Partition, ledger.AdminInfo{})
+				}
 				done(p.ErrorCode, ledger.RecordsDeleted, t.Topic, &p.Partition,
 					ledger.AdminInfo{Below: &p.LowWatermark})
 			}

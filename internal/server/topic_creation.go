@@ -73,12 +73,13 @@ func (t *topicCreation) forClient(r *network.Request, names []string) {
 	client := broker.Forwarded{
 		PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 	}
+	clientID := r.ClientID
 	created := ledger.Entry{
 		Reason: ledger.TopicCreated, Cause: "automatic creation for " + r.Principal.String(), Actor: eventActor(r),
 		Info: ledger.AdminInfo{},
 	}
 	t.start(topics, func(ctx context.Context, req *kmsg.CreateTopicsRequest) (*kmsg.CreateTopicsResponse, error) {
-		resp, err := t.forward(ctx, req, client)
+		resp, err := t.forward(ctx, req, client, clientID)
 		if err != nil {
 			return nil, err
 		}
@@ -96,10 +97,10 @@ type createFunc func(context.Context, *kmsg.CreateTopicsRequest) (*kmsg.CreateTo
 
 // forward sends req on behalf of client.
 func (t *topicCreation) forward(
-	ctx context.Context, req *kmsg.CreateTopicsRequest, client broker.Forwarded,
+	ctx context.Context, req *kmsg.CreateTopicsRequest, client broker.Forwarded, clientID string,
 ) (*kmsg.CreateTopicsResponse, error) {
-	req.Version = 5 // the last version that the mutation quota throttles instead of rejecting
-	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID("broker")).AppendRequest(nil, req, 0)
+	req.Version = 6 // from this version, the mutation quota rejects topics; nothing here would wait for a throttle
+	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID(clientID)).AppendRequest(nil, req, 0)
 	client.Request = frame[wire.FrameSizeBytes:]
 	response, err := t.broker.Forward(ctx, client)
 	if err != nil {
@@ -211,7 +212,7 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, send crea
 	}
 	for i := range resp.Topics {
 		err := kerr.ErrorForCode(resp.Topics[i].ErrorCode)
-		if err == nil || err == kerr.TopicAlreadyExists {
+		if err == nil || err == kerr.TopicAlreadyExists || err == kerr.ThrottlingQuotaExceeded { // the client retries
 			continue
 		}
 		setting := config.ReplicationSetting(resp.Topics[i].Topic)

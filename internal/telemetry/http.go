@@ -26,7 +26,7 @@ type Endpoint struct {
 // listing the unmet conditions).
 func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", metrics.Handler())
+	mux.Handle("GET /metrics", LimitScrapes(metrics.Handler()))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintln(w, "ok")
 	})
@@ -38,6 +38,32 @@ func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 		fmt.Fprintln(w, "ready")
 	})
 	return mux
+}
+
+// A scrape needs no credentials, and holds all its samples in memory until the client has read them.
+const (
+	maxScrapes         = 4
+	scrapeWriteTimeout = 10 * time.Second
+)
+
+// LimitScrapes lets h serve a few requests at a time, and disconnects a client that reads too slowly. Others wait.
+func LimitScrapes(h http.Handler) http.Handler {
+	slots := make(chan struct{}, maxScrapes)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The server reads a declared body before it responds, without a deadline.
+		if r.ContentLength != 0 {
+			http.Error(w, "a scrape must not have a body", http.StatusBadRequest)
+			return
+		}
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		case <-r.Context().Done():
+			return
+		}
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(scrapeWriteTimeout)) // fails only if closed
+		h.ServeHTTP(w, r)
+	})
 }
 
 // Profiles returns the handler of /debug/pprof/. Profiles cost CPU time and reveal the node's internals, so the caller
