@@ -89,8 +89,8 @@ func (r *Request) Context() context.Context {
 	return r.conn.handling
 }
 
-// DetachedContext is like Context, but does not end when the client disconnects. A handler uses it to wait for the result
-// of a change, so that a client cannot avoid the audit event by disconnecting. The caller must bound the wait.
+// DetachedContext is like Context, but does not end when the client disconnects. A handler uses it to wait for the
+// result of a change, so that a client cannot avoid the audit event by disconnecting. The caller must bound the wait.
 func (r *Request) DetachedContext() context.Context {
 	if r.Forwarded { // the broker records the event, or sends the request again
 		return r.Context()

@@ -153,7 +153,8 @@ func (n *Node) warnOfUnusedSecurity(uses []authn.ListenerOptions) {
 	} {
 		anyUses := slices.ContainsFunc(uses, func(o authn.ListenerOptions) bool { return used(o.Protocol) })
 		for _, name := range n.config.GivenNames() {
-			if d, ok := config.LookupBroker(name); !ok || !d.IsListenerSecurity() || !strings.Contains("."+name, "."+kind) {
+			d, ok := config.LookupBroker(name)
+			if !ok || !d.IsListenerSecurity() || !strings.Contains("."+name, "."+kind) {
 				continue
 			}
 			// A prefix may also name a listener of other nodes, in a file that all nodes share.
