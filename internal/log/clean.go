@@ -524,8 +524,8 @@ func (l *Log) indexOfSealed(run []*segment) int {
 }
 
 // replaceSegments replaces old, at index at, in three crash-safe steps: rename .cleaned to .swap, retire the old files,
-// drop the .swap suffix. The end of the first step is the commit point: after it, startup completes the swap. The caller
-// holds mu.
+// drop the .swap suffix. The end of the first step is the commit point: after it, startup completes the swap. The
+// caller holds mu.
 func (l *Log) replaceSegments(at int, old, cleaned []*segment) error {
 	vfs.Failpoint("cleaned-written")
 	if err := l.renameCleaned(cleaned, cleanedSuffix, swapSuffix); err != nil {

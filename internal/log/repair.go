@@ -196,7 +196,8 @@ func (r *repairing) read(peer Peer, offset int64) (batches []record.Batch, remov
 			break
 		}
 		if want, differs := epochDiffers(r.view.Epochs, r.view.LogStartOffset, b); differs {
-			err = fmt.Errorf("its leader epoch at offset %d is %d, not %d", b.BaseOffset(), b.PartitionLeaderEpoch(), want)
+			err = fmt.Errorf("its leader epoch at offset %d is %d, not %d",
+				b.BaseOffset(), b.PartitionLeaderEpoch(), want)
 			break
 		}
 		batches = append(batches, b)

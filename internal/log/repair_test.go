@@ -107,7 +107,8 @@ func TestAFlippedBitAnywhereInASegmentIsRepaired(t *testing.T) {
 			for _, mask := range masks {
 				x := newReplica(t, 2)
 				x.flip(base, pos, mask)
-				if err := x.repairFrom(peer); err != nil || !bytes.Equal(x.file(logName(base)), peer.file(logName(base))) {
+				err := x.repairFrom(peer)
+				if err != nil || !bytes.Equal(x.file(logName(base)), peer.file(logName(base))) {
 					t.Fatalf("segment %d, byte %d, mask %#x: not restored: %v", base, pos, mask, err)
 				}
 				if left := x.scrub(); len(left) > 0 || x.count(EventDamaged) != 1 || x.count(EventRepaired) != 1 {

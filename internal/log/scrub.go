@@ -24,8 +24,8 @@ var errSegmentChanged = errors.New("the segment was truncated, compacted or dele
 type damagedRange struct {
 	from, to int64 // offsets [from, to)
 	pos, end int64 // bytes [pos, end)
-	// readable is set if only the leader epoch differs from the epoch cache. The records are intact, and the cache, which
-	// has no checksum, may be the wrong one.
+	// readable is set if only the leader epoch differs from the epoch cache. The records are intact, and the cache,
+	// which has no checksum, may be the wrong one.
 	readable bool
 	cause    string
 }
@@ -297,7 +297,8 @@ func openRange(found []damagedRange, r damagedRange, cause string) []damagedRang
 func addEpochMismatch(found []damagedRange, b record.Batch, pos int64, want int32) []damagedRange {
 	if n := len(found); n == 0 || !found[n-1].readable || found[n-1].end != pos {
 		found = append(found, damagedRange{from: b.BaseOffset(), pos: pos, readable: true, cause: fmt.Sprintf(
-			"at position %d: leader epoch is %d, but the epoch checkpoint has %d", pos, b.PartitionLeaderEpoch(), want)})
+			"at position %d: leader epoch is %d, but the epoch checkpoint has %d",
+			pos, b.PartitionLeaderEpoch(), want)})
 	}
 	last := &found[len(found)-1]
 	last.to, last.end = b.NextOffset(), pos+int64(b.Length())
