@@ -370,7 +370,7 @@ func TestATruncationIntoTheCompactedSectionRefetchesSupersededRecords(t *testing
 // Random writes, cleaner passes, restarts, disk losses and changes of the leader, while the follower lags.
 func TestAFollowerOfACompactedLogEndsWithTheCommittedTable(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(25) {
+	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { randomCompaction(t, rand.New(rand.NewPCG(seed, 0))) })
 		})

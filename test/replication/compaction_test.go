@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -95,8 +96,7 @@ func (c *cluster) table(last int64) map[string]string {
 // the tombstone away. The follower returns and is cleanly elected.
 func TestAReplicaThatMissedCompactedMarkersAndTombstonesServesTheSameRecords(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 2, "log.cleaner.backoff.ms=10", "producer.id.expiration.ms=1",
-		"producer.id.expiration.check.interval.ms=50")
+	c := newCluster(t, 2, "log.cleaner.backoff.ms=10", "producer.id.expiration.check.interval.ms=50")
 	c.create("t", []int32{1, 2}, "cleanup.policy=compact", "delete.retention.ms=1", "segment.ms=1",
 		"min.cleanable.dirty.ratio=0", "min.insync.replicas=1")
 	// The coordinator is on the broker that stays up, so that no client depends on a failover.
@@ -115,6 +115,12 @@ func TestAReplicaThatMissedCompactedMarkersAndTombstonesServesTheSameRecords(t *
 	c.put(plain, "idle", []byte("2"))
 	aborts.begin("second", "1") // this marker would commit the aborted record
 	aborts.end(kgo.TryCommit)
+	// A marker is kept until its producer expires. An earlier expiry could fail a transaction's verification.
+	altered, err := kadm.NewClient(plain).AlterBrokerConfigs(t.Context(),
+		[]kadm.AlterConfig{{Name: "producer.id.expiration.ms", Value: new("1")}})
+	if err != nil || altered[0].Err != nil {
+		t.Fatal(altered, err)
+	}
 	c.until("the leader has removed the tombstone and three markers", func() (bool, string) {
 		c.put(plain, "filler", []byte("x"))
 		raw, _, err := c.read(1, "t", 0)
