@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/wire"
@@ -42,9 +43,11 @@ type Options struct {
 	MetadataDirID [16]byte   // directory ID sent in metadata fetches
 	// PreviousBrokerEpoch is the epoch in the clean shutdown files, or -1 (KIP-966).
 	PreviousBrokerEpoch int64
-	Controllers         []Controller // voters or bootstrap servers
-	ControllerDialer    wire.Dialer  // for the controller listener
-	BrokerDialer        wire.Dialer  // for the inter-broker listener
+	// MinQuorumEpoch is the lowest quorum epoch whose controllers the broker follows.
+	MinQuorumEpoch   int32
+	Controllers      []Controller // voters or bootstrap servers
+	ControllerDialer wire.Dialer  // for the controller listener
+	BrokerDialer     wire.Dialer  // for the inter-broker listener
 
 	HeartbeatInterval    time.Duration // broker.heartbeat.interval.ms
 	RegistrationTimeout  time.Duration // initial.broker.registration.timeout.ms
@@ -57,6 +60,10 @@ type Options struct {
 	Publish func(image *metadata.Image, delta *metadata.Delta) error
 	// FullDirectories returns the log directories that are down to the disk reserve. It is called for each heartbeat.
 	FullDirectories func() [][16]byte
+	// LeaderlessLogs returns the reports for the local replicas of partitions without a leader. OnCandidates receives
+	// the controller's view of those that still have none. Set both or neither; they must not block.
+	LeaderlessLogs func() []candidate.Report
+	OnCandidates   func([]candidate.Report)
 	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
 	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
 	OnHealthChange func(problem string)
@@ -163,6 +170,8 @@ func (b *Broker) Ready(ctx context.Context) error {
 			reason = *rejected
 		} else if b.observer.otherCluster.Load() {
 			reason = "the controllers have another cluster.id than " + b.opts.ClusterID
+		} else if b.observer.replacedQuorum.Load() {
+			reason = "the controllers belong to a quorum that `stele quorum recover` has replaced"
 		}
 		return fmt.Errorf("broker %d could not register within %s: %s: check controller.quorum.voters and that a controller runs there",
 			b.opts.NodeID, b.opts.RegistrationTimeout, reason)
@@ -300,6 +309,9 @@ func (b *Broker) SetOfflineDirs(dirs [][16]byte) {
 		})
 	}
 }
+
+// ReportLogs sends the result of Options.LeaderlessLogs without waiting for the next heartbeat. It does not block.
+func (b *Broker) ReportLogs() { b.life.logsChanged.Store(true); b.life.nudge() }
 
 // SetCordonedDirs reports the log directories that take no new replicas.
 func (b *Broker) SetCordonedDirs(dirs [][16]byte) { b.life.setCordoned(dirs) }

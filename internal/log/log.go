@@ -129,6 +129,7 @@ type Log struct {
 	logStart, leo, hw int64
 	remote            bool  // the directory has remoteMarker, or remotePresumed is set
 	remotePresumed    bool  // see View.PresumesRemote
+	epochsUnverified  bool  // see View.EpochsVerified
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
 	epochsStale       bool // epochs differs from the checkpoint file
@@ -237,8 +238,8 @@ func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active, remote: l.remote, presumed: l.remotePresumed, Removal: l.removal,
-		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
+		active: l.active, remote: l.remote, presumed: l.remotePresumed, unverified: l.epochsUnverified,
+		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base, Removal: l.removal,
 	}
 	if l.heldFrom >= 0 {
 		v.AckEnd = min(l.heldFrom, l.leo)
@@ -275,6 +276,10 @@ func (l *Log) setHighWatermark(hw int64) {
 	l.hw, l.hwPeak = hw, max(l.hwPeak, hw)
 	l.producers.Replicated(hw)
 }
+
+// LoadedHighWatermark returns the checkpointed high watermark with which the log was opened, or -1. It exceeds the
+// recovered log end offset if a crash lost committed records.
+func (l *Log) LoadedHighWatermark() int64 { return l.o.HighWatermark }
 
 // BecomeLeader starts leader epoch e at the log end offset and returns the epoch's start offset. The checkpoint is
 // synced lazily, before the epoch's first batch, so that a mass failover does not cost one sync per partition.

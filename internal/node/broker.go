@@ -68,6 +68,9 @@ func (n *Node) startBroker() error {
 	if err != nil {
 		return err
 	}
+	if err := n.readMinQuorumEpoch(); err != nil {
+		return err
+	}
 	paths := map[kafka.UUID]string{}
 	var ids [][16]byte
 	for _, path := range n.dirs.Online() {
@@ -104,8 +107,8 @@ func (n *Node) startBroker() error {
 		// At least 1 ms, because zero selects the default.
 		InitialDelay:    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond),
 		TxnMaxTimeout:   n.config.Duration("transaction.max.timeout.ms"),
-		DirectoryFailed: n.directoryFailed,
-		Leader:          n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
+		DirectoryFailed: n.directoryFailed, OnLeaderless: func() { n.broker.ReportLogs() },
+		Leader: n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
 		Fetchers: func(image *metadata.Image) int {
 			return broker.Settings(image, n.config, n.id).Int("num.replica.fetchers")
 		},
@@ -157,15 +160,15 @@ func (n *Node) startBroker() error {
 		NodeID: n.id, ClusterID: n.plan.ClusterID, IncarnationID: n.incarnation, Rack: n.config.String("broker.rack"),
 		Advertised: n.advertised(),
 		Features:   brokerFeatures(), LogDirIDs: ids, MetadataDirID: n.plan.IDs[n.plan.MetadataDir],
-		PreviousBrokerEpoch: previous,
-		Controllers:         controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
+		PreviousBrokerEpoch: previous, MinQuorumEpoch: n.minQuorumEpoch,
+		Controllers: controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
 		HeartbeatInterval:    n.config.Duration("broker.heartbeat.interval.ms"),
 		RegistrationTimeout:  n.config.Duration("initial.broker.registration.timeout.ms"),
 		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),
 		ShutdownTimeout:      30 * time.Second,
 		LogDirFailureTimeout: n.config.Duration("log.dir.failure.timeout.ms"),
 		Publish:              n.publish, OnHealthChange: n.setBrokerReadiness, FullDirectories: n.fullDirectories,
-		Logger: n.logger,
+		LeaderlessLogs: n.replicas.LeaderlessLogs, OnCandidates: n.replicas.SetCandidates, Logger: n.logger,
 	})
 	n.startTransactions()
 	n.image.Store(new(n.broker.Image))
@@ -229,9 +232,10 @@ func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image,
 func (n *Node) followOptions() broker.FollowOptions {
 	return broker.FollowOptions{
 		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"),
-		MinBytes:         int32(n.config.Int("replica.fetch.min.bytes")),
+		// With 0 for either limit a leader responds at once, and an idle follower would fetch in a busy loop.
+		MinBytes:         max(1, int32(n.config.Int("replica.fetch.min.bytes"))),
 		MaxBytes:         int32(n.config.Int("replica.fetch.max.bytes")),
-		ResponseMaxBytes: int32(n.config.Int("replica.fetch.response.max.bytes")),
+		ResponseMaxBytes: max(1, int32(n.config.Int("replica.fetch.response.max.bytes"))),
 		SocketTimeout:    n.config.Duration("replica.socket.timeout.ms"),
 		ReceiveBuffer:    n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
 	}
@@ -255,6 +259,9 @@ func (n *Node) setBrokerReadiness(trouble string) {
 
 // publish applies a metadata image to the replicas and then to the coordinators. The first image also loads the logs.
 func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
+	if err := n.checkGeneration(image, delta); err != nil {
+		return err
+	}
 	n.acls.broker.Store(image) // first, so that a revoked permission does not wait for disk IO
 	if delta == nil && n.broker.Image().Offset() < 0 {
 		n.readiness.Explain(readyStarted, func() string { return n.dirs.LoadProgress().String() })

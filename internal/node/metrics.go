@@ -46,7 +46,7 @@ func (n *Node) listenHTTP() error {
 	metrics.Register(n.collectCertificates)
 	pages := telemetry.Handler(metrics, n.readiness)
 	pages.Handle("/debug/pprof/", n.forAdministrators(telemetry.Profiles()))
-	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
+	pages.Handle("GET /metrics/partitions", telemetry.LimitScrapes(http.HandlerFunc(n.partitionMetrics)))
 	endpoint, err := telemetry.Start(n.listenHTTPSocket, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
 		// Kafka configurations for several nodes on one machine do not set http.listen, and must still start.
@@ -143,6 +143,8 @@ var (
 		"kafka.controller:type=ControllerStats,name=LeaderElectionRateAndTimeMs")
 	metricUnclean = nodeMetrics.Counter("stele_unclean_elections_total", "Unclean elections won by this broker.",
 		"kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
+	metricRecoveryElections = nodeMetrics.Counter("stele_recovery_elections_total",
+		"Elections won by this broker because it had the most complete log after all in-sync replicas crashed.", "")
 	metricTruncated = nodeMetrics.Counter("stele_truncated_offsets_total",
 		"Offsets truncated by followers: above the high watermark (uncommitted), or below it (committed) after an unclean election or disk loss.", "")
 	metricCompactionRebuilds = nodeMetrics.Counter("stele_compaction_rebuilds_total",
@@ -325,6 +327,7 @@ func (n *Node) collect(s telemetry.Sink) {
 	s.Value(metricISRChanges, float64(counts.ISRShrinks), "change", "shrink")
 	s.Value(metricISRChanges, float64(counts.ISRExpands), "change", "expand")
 	s.Value(metricUnclean, float64(counts.UncleanElections))
+	s.Value(metricRecoveryElections, float64(counts.RecoveryElections))
 	s.Value(metricTruncated, float64(counts.TruncatedUncommitted), "part", "uncommitted")
 	s.Value(metricTruncated, float64(counts.TruncatedCommitted), "part", "committed")
 	s.Value(metricCompactionRebuilds, float64(counts.CompactionRebuilds))
