@@ -63,11 +63,13 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 		req.Group, req.MemberID, req.InstanceID, req.ProtocolType = g.c.o.GroupID, g.id, g.instance, "consumer"
 		req.SessionTimeoutMillis = int32(g.c.o.SessionTimeout.Milliseconds())
 		req.RebalanceTimeoutMillis = int32(g.c.o.MaxPollInterval.Milliseconds())
-		current := g.owned()
-		if !g.cooperative() {
-			current = g.last
-		}
 		for _, a := range g.c.o.Assignors {
+			// A cooperative assignor withholds a claimed partition until its owner has revoked it and rejoined. An eager
+			// member has nothing left to revoke, so it must not claim its previous partitions.
+			current := g.owned()
+			if !g.cooperative() && !balancers[a].IsCooperative() {
+				current = g.last
+			}
 			proto := kmsg.NewJoinGroupRequestProtocol()
 			proto.Name = string(a)
 			proto.Metadata = balancers[a].JoinGroupMetadata(slices.Clone(p.topics), cloneOwned(current), p.generation)

@@ -119,6 +119,7 @@ func TestGroupDistributesPartitions(t *testing.T) {
 	addr := sharedNode(t)
 	for _, assignors := range [][]Assignor{
 		{RangeAssignor}, {RoundRobinAssignor}, {StickyAssignor}, {CooperativeStickyAssignor}, nil,
+		{CooperativeStickyAssignor, RangeAssignor},
 	} {
 		t.Run(fmt.Sprint(assignors), func(t *testing.T) {
 			t.Parallel()
