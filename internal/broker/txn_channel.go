@@ -439,8 +439,9 @@ func markerOutcome(err error) coordinator.MarkerOutcome {
 	switch {
 	case err == nil, errors.Is(err, kerr.UnsupportedForMessageFormat), errors.Is(err, kerr.UnsupportedVersion):
 		return coordinator.MarkerWritten
-	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.TransactionCoordinatorFenced),
-		errors.Is(err, producer.ErrInvalidProducerEpoch), errors.Is(err, producer.ErrCoordinatorFenced):
+	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, producer.ErrInvalidProducerEpoch):
+		return coordinator.MarkerSuperseded
+	case errors.Is(err, kerr.TransactionCoordinatorFenced), errors.Is(err, producer.ErrCoordinatorFenced):
 		return coordinator.MarkerRejected
 	}
 	return coordinator.MarkerRetry

@@ -26,11 +26,14 @@ type Marker struct {
 type MarkerOutcome int
 
 // MarkerRetry is any retriable failure. MarkerWritten also covers partitions that cannot store markers. MarkerRejected
-// means that the marker was fenced by a newer epoch.
+// means that a newer coordinator has written to the partition. MarkerSuperseded means that the producer has a newer
+// epoch there, so the transaction has already ended in that partition. The current coordinator gets it only if its own
+// partition has lost records.
 const (
 	MarkerRetry MarkerOutcome = iota
 	MarkerWritten
 	MarkerRejected
+	MarkerSuperseded
 )
 
 // Exponential backoff for marker retries.
@@ -316,8 +319,12 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 			switch outcome {
 			case MarkerWritten:
 				written = append(written, tp)
-			case MarkerRejected:
-				rejected = true
+			case MarkerRejected, MarkerSuperseded:
+				if outcome == MarkerSuperseded {
+					written = append(written, tp)
+				} else {
+					rejected = true
+				}
 				m.host.logger.Warn("transaction marker rejected: fenced by a newer epoch",
 					"transactionalId", t.marker.ID,
 					"producerId", t.marker.ProducerID, "producerEpoch", t.marker.ProducerEpoch,

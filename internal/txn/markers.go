@@ -73,7 +73,7 @@ func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []kafka.
 	}
 }
 
-// MarkersRejected records that a partition has a newer coordinator epoch or producer epoch. The shard abandons the
+// MarkersRejected records that a partition has a newer coordinator epoch. The shard abandons the
 // transaction until it is reloaded.
 func (s *Shard) MarkersRejected(marker Marker) {
 	out := s.sending[marker.ID]
