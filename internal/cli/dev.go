@@ -142,7 +142,7 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 			return err
 		}
 	}
-	c.printf("%d nodes are ready after %s; clients: --bootstrap-server %s\n", o.nodes,
+	c.printf("the cluster is ready after %s; clients: --bootstrap-server %s\n",
 		time.Since(began).Round(time.Millisecond), c.bootstrap())
 	if o.secure {
 		c.printSecureHelp()

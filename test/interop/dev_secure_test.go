@@ -29,7 +29,7 @@ func TestSecureDevClusterServesForeignClients(t *testing.T) {
 	}
 	defer dev.Stop(time.Minute)
 	harness.Eventually(t, time.Minute, 50*time.Millisecond, func() error {
-		if text, _ := os.ReadFile(logPath); !strings.Contains(string(text), "nodes are ready") {
+		if text, _ := os.ReadFile(logPath); !strings.Contains(string(text), "cluster is ready") {
 			return fmt.Errorf("not ready: %s", text)
 		}
 		return nil

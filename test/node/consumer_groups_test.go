@@ -177,7 +177,7 @@ func TestC032_coordinator_moves(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "offsets.topic.num.partitions=1",
 		"group.consumer.assignment.interval.ms=0")
-	line := d.until("nodes are ready")
+	line := d.until("cluster is ready")
 	_, bootstrap, _ := strings.Cut(line, "--bootstrap-server ")
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(strings.TrimSpace(bootstrap), ",")...))
 	if err != nil {

@@ -108,7 +108,7 @@ func TestDevelopersCluster(t *testing.T) {
 	t.Parallel()
 	dir, port := filepath.Join(t.TempDir(), "dev"), freePorts(t)
 	d := startDev(t, dir, port)
-	line := d.until("nodes are ready")
+	line := d.until("cluster is ready")
 	_, bootstrap, _ := strings.Cut(line, "--bootstrap-server ")
 	stele := func(in string, args ...string) string {
 		t.Helper()
@@ -155,7 +155,7 @@ func TestDevelopersCluster(t *testing.T) {
 		t.Fatalf("quit: %v", err)
 	}
 	d = startDev(t, dir, port)
-	d.until("nodes are ready")
+	d.until("cluster is ready")
 	if got := stele("", "consume", "kept", "--stop-at-end"); got != "one\ntwo\n" {
 		t.Errorf("after the next start: %q", got)
 	}
@@ -171,7 +171,7 @@ func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "group.initial.rebalance.delay.ms=0",
 		"offsets.topic.num.partitions=12")
-	line := d.until("nodes are ready")
+	line := d.until("cluster is ready")
 	_, bootstrap, _ := strings.Cut(line, "--bootstrap-server ")
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(strings.TrimSpace(bootstrap), ",")...))
 	if err != nil {
