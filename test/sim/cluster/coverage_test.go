@@ -45,7 +45,7 @@ var required = []string{
 	"admin: directory move completed",
 	"faults: clock step", "faults: empty disk", "faults: remote store", "admin: voter removed", "admin: reassignment",
 	"transactions: committed, version 1", "transactions: committed, version 2", "transactions: producer fenced",
-	"compaction: gaps read", "Go consumer: records", "Go consumer: assignments",
+	"scrub: segments repaired", "compaction: gaps read", "Go consumer: records", "Go consumer: assignments",
 	"tier: uploads", "tier: deleted objects", "tier: reads", "tier: replicas rebuilt", "tier: truncations",
 	"tier: leaders that continued the remote log",
 	"admin: topic setting changed",

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -274,6 +275,11 @@ func (h *host) node() *node.Node {
 		return l.node.Load()
 	}
 	return nil
+}
+
+func (l *process) hasOfflineDirectory() bool {
+	return l.ready.Load() && slices.ContainsFunc(l.node.Load().Replicas().DescribeLogDirs(),
+		func(d replica.LogDirDescription) bool { return d.Err != nil })
 }
 
 // followed counts follower events and checks that no leader sends records below the follower's log end offset or epoch.

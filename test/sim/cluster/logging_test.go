@@ -14,6 +14,8 @@ import (
 type lines struct {
 	coverage *coverage
 	swapped  atomic.Bool // a future replica was promoted since the last check
+	// rotten is set before bits are flipped, and falseAlarm if a segment was reported as damaged before that.
+	rotten, falseAlarm atomic.Bool
 
 	mu    sync.Mutex
 	began time.Time
@@ -56,7 +58,9 @@ func (h *lineHandler) Enabled(_ context.Context, level slog.Level) bool {
 	return level >= slog.LevelInfo
 }
 
-var countedCauses = map[string]string{
+// counted has the rows of coverage for the causes and reasons in log lines.
+var counted = map[string]string{
+	"segment-repaired":                           "scrub: segments repaired",
 	"the earlier records are in the remote tier": "tier: replicas rebuilt",
 	"continuing at the end of the remote log":    "tier: leaders that continued the remote log",
 }
@@ -67,8 +71,14 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 		h.l.coverage.hit("admin: directory move completed")
 	}
 	r.Attrs(func(a slog.Attr) bool {
-		if a.Key == "cause" && countedCauses[a.Value.String()] != "" {
-			h.l.coverage.hit(countedCauses[a.Value.String()])
+		if a.Key != "cause" && a.Key != "reason" {
+			return true
+		}
+		if row := counted[a.Value.String()]; row != "" {
+			h.l.coverage.hit(row)
+		}
+		if a.Value.String() == "segment-damaged" && !h.l.rotten.Load() {
+			h.l.falseAlarm.Store(true)
 		}
 		return true
 	})

@@ -18,7 +18,7 @@ type scenario struct {
 	flushed  bool // every append is synced, so any host may lose power
 	eligible bool // eligible leader replicas are kept (KIP-966)
 
-	transactions, compaction, tiering, reassignment, voterChanges, clockSteps, secured bool
+	transactions, compaction, tiering, reassignment, voterChanges, clockSteps, secured, bitRot bool
 	// transactionVersion is the feature level. Below 2, all producers use the older protocol.
 	transactionVersion int16
 	// classicMembers is the percentage of Go consumers that use the classic protocol, or -1 without such consumers.
@@ -67,6 +67,7 @@ func newScenario(seed uint64) scenario {
 		faultInterval: pick(rng, 1500*time.Millisecond, 3*time.Second, 6*time.Second),
 		segmentBytes:  pick(rng, 1000, 1000, 20000),
 	}
+	s.bitRot = chance(40) && s.lossless
 	s.eligible, s.flushed = s.eligible || s.lossless, s.flushed && s.lossless
 	add := func(selected bool, settings ...string) {
 		if selected {
@@ -76,6 +77,7 @@ func newScenario(seed uint64) scenario {
 	add(s.classicMembers >= 0, "group.consumer.session.timeout.ms=10000", "group.consumer.min.session.timeout.ms=10000",
 		"group.consumer.heartbeat.interval.ms=2000", "group.consumer.min.heartbeat.interval.ms=2000")
 	add(s.secured, securedControllers...)
+	add(s.bitRot, fmt.Sprint("log.scrub.interval.ms=", scrubInterval.Milliseconds()))
 	add(s.flushed, "log.flush.interval.messages=1")
 	add(s.compaction, "log.cleaner.enable=true", "log.cleaner.backoff.ms=2000", "log.cleaner.min.cleanable.ratio=0",
 		"log.cleaner.dedupe.buffer.size=65536", "log.cleaner.delete.retention.ms=1000")
@@ -98,7 +100,8 @@ func (s scenario) countFeatures(c *coverage) {
 		"no loss allowed": s.lossless, "every append synced": s.flushed, "without eligible leader replicas": !s.eligible,
 		"transactions": s.transactions, "transaction.version 0": s.transactions && s.transactionVersion == 0,
 		"compaction": s.compaction, "tiering": s.tiering, "reassignment": s.reassignment, "voter changes": s.voterChanges,
-		"clock steps": s.clockSteps, "SASL and ACLs": s.secured, "Go consumers, classic": s.classicMembers > 0,
+		"bit rot": s.bitRot, "clock steps": s.clockSteps,
+		"SASL and ACLs": s.secured, "Go consumers, classic": s.classicMembers > 0,
 		"Go consumers, KIP-848": s.classicMembers >= 0 && s.classicMembers < 100,
 	} {
 		if selected {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -362,6 +363,14 @@ func (w *world) run() {
 	if w.readers != nil && !w.converge(nil) { // their last commits
 		return
 	}
+	if w.bitRot {
+		if err := w.rot(); err != nil {
+			w.fail(err)
+		}
+		if !w.converge(nil) {
+			return
+		}
+	}
 	w.check(true)
 	if w.lossless {
 		if err := w.checkHistory(); err != nil {
@@ -376,6 +385,9 @@ func (w *world) check(whole bool) {
 	defer w.mu.Unlock()
 	if err := w.checker.check(whole); err != nil {
 		w.failLocked(err)
+	}
+	if w.lines.falseAlarm.Load() {
+		w.failLocked(errors.New("the scrub found damage in a segment that had none"))
 	}
 	if writes, _ := w.net.Traffic(); writes > maxWrites {
 		w.failLocked(fmt.Errorf("%d network writes: a node or consumer sends requests in a busy loop", writes))
@@ -534,8 +546,8 @@ func (w *world) heal() {
 		if l := h.now(); l != nil {
 			l.lagging.Store(0)
 			l.rotten.Store(0)
-			if l.broken.Swap(nil) != nil {
-				h.crash(l, vfs.LoseNothing, false, time.Second) // its directory stays offline until then
+			if l.broken.Swap(nil) != nil || l.hasOfflineDirectory() {
+				h.crash(l, vfs.LoseNothing, false, time.Second) // a directory stays offline until a restart
 			}
 		}
 	}
