@@ -18,6 +18,11 @@ type Tail struct {
 	EndOffset int64
 	// LastEpoch is the leader epoch of the last record, even if that was deleted, or -1 if unknown.
 	LastEpoch int32
+	// HighWatermark is the checkpointed high watermark, at most EndOffset, or 0 if unknown.
+	HighWatermark int64
+	// Uncommitted lists the leader epochs that have records, but none below HighWatermark. It is empty if the high
+	// watermark or the epochs are unknown.
+	Uncommitted []epoch.Entry
 	// Remote is set if some records are only in remote storage.
 	Remote bool
 }
@@ -26,7 +31,7 @@ type Tail struct {
 type TailReader struct {
 	fs vfs.FS
 	// recoveryPoints is nil if the checkpoint is missing.
-	recoveryPoints, cleanedTo map[kafka.TopicPartition]int64
+	recoveryPoints, cleanedTo, highWatermarks map[kafka.TopicPartition]int64
 }
 
 // NewTailReader reads the checkpoints of a log directory. Without them, every log is scanned from its start.
@@ -42,7 +47,7 @@ func NewTailReader(fsys vfs.FS, logDir string) TailReader {
 		}
 		return offsets
 	}
-	return TailReader{fsys, read(RecoveryPointCheckpoint), read(CleanerCheckpoint)}
+	return TailReader{fsys, read(RecoveryPointCheckpoint), read(CleanerCheckpoint), read(HighWatermarkCheckpoint)}
 }
 
 // Read returns the tail of partition tp in dir. Like recovery, it verifies the batches from the recovery point on, and
@@ -79,13 +84,18 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 			break
 		}
 	}
-	if tail.LastEpoch >= 0 {
-		return tail, nil
+	highWatermark, known := r.highWatermarks[tp]
+	tail.HighWatermark = min(max(highWatermark, 0), tail.EndOffset)
+	epochs, err := epoch.Read(fsys, filepath.Join(dir, epoch.CheckpointName))
+	if err != nil {
+		return tail, nil // a missing or corrupt checkpoint leaves the epochs unknown
 	}
-	// A missing or corrupt checkpoint leaves the epoch unknown.
-	if epochs, err := epoch.Read(fsys, filepath.Join(dir, epoch.CheckpointName)); err == nil && tail.EndOffset > 0 {
-		if last, ok := epochs.ForOffset(tail.EndOffset); ok {
-			tail.LastEpoch = last
+	if last, ok := epochs.ForOffset(tail.EndOffset); ok && tail.LastEpoch < 0 && tail.EndOffset > 0 {
+		tail.LastEpoch = last
+	}
+	for _, e := range epochs.Entries() {
+		if known && e.StartOffset >= highWatermark && e.StartOffset < tail.EndOffset {
+			tail.Uncommitted = append(tail.Uncommitted, e)
 		}
 	}
 	return tail, nil

@@ -1,8 +1,10 @@
 package log
 
 import (
+	"reflect"
 	"testing"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -36,8 +38,35 @@ func TestTailAgreesWithRecovery(t *testing.T) {
 		tail, err := NewTailReader(crashed.fs, "/data").Read(crashed.dir, tp)
 		end := crashed.open(recoverFrom(recoveryPoint)).leo()
 		crashed.close()
-		if want := (Tail{EndOffset: end, LastEpoch: int32((end - 1) / 8)}); err != nil || tail != want {
+		want := Tail{EndOffset: end, LastEpoch: int32((end - 1) / 8)}
+		if err != nil || !reflect.DeepEqual(tail, want) {
 			t.Fatalf("seed %d: got %+v, %v; want %+v", seed, tail, err, want)
+		}
+	}
+}
+
+func TestTailListsTheEpochsAboveTheHighWatermark(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, DefaultConfig()).open()
+	for leaderEpoch := range int32(3) {
+		if _, err := x.try(batch(2, 100, ts0), leaderEpoch, AppendOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	x.close()
+	tp := kafka.TopicPartition{Topic: "t"}
+	for checkpoint, want := range map[int64]Tail{
+		2: {HighWatermark: 2, Uncommitted: []epoch.Entry{{Epoch: 1, StartOffset: 2}, {Epoch: 2, StartOffset: 4}}},
+		3: {HighWatermark: 3, Uncommitted: []epoch.Entry{{Epoch: 2, StartOffset: 4}}},
+		9: {HighWatermark: 6},
+	} {
+		data := formatCheckpoint(map[kafka.TopicPartition]int64{tp: checkpoint})
+		if err := vfs.WriteFileAtomic(x.fs, "/data/"+HighWatermarkCheckpoint, data); err != nil {
+			t.Fatal(err)
+		}
+		want.EndOffset, want.LastEpoch = 6, 2
+		if tail, err := NewTailReader(x.fs, "/data").Read(x.dir, tp); err != nil || !reflect.DeepEqual(tail, want) {
+			t.Errorf("high watermark %d: got %+v, %v; want %+v", checkpoint, tail, err, want)
 		}
 	}
 }

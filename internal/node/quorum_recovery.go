@@ -127,7 +127,8 @@ func (s *Stopped) reportReplicas(
 		}
 		r.Replicas = append(r.Replicas, rebuild.Replica{
 			Topic: tp.Topic, TopicID: topicID, Partition: tp.Partition, Directory: id, EndOffset: tail.EndOffset,
-			LastEpoch: tail.LastEpoch, Remote: tail.Remote,
+			LastEpoch: tail.LastEpoch, HighWatermark: tail.HighWatermark, Uncommitted: tail.Uncommitted,
+			Remote: tail.Remote,
 		})
 		progress(len(r.Replicas))
 	}

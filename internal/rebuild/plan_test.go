@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -48,6 +49,12 @@ func orders(epoch int32, end int64) Replica {
 	return Replica{Topic: "orders", TopicID: ordersID, LastEpoch: epoch, EndOffset: end}
 }
 
+// committed sets a replica's high watermark, and the epochs that start at or above it.
+func committed(r Replica, highWatermark int64, uncommitted ...epoch.Entry) Replica {
+	r.HighWatermark, r.Uncommitted = highWatermark, uncommitted
+	return r
+}
+
 // options recovers on node 1. Brokers that are not in disks are lost.
 func options(source *metadata.Copy, disks map[int32][]Replica) Options {
 	o := Options{ClusterID: "mine", Node: 1, Directory: newDirectory}
@@ -87,6 +94,7 @@ func recovered(t *testing.T, o Options) (*Plan, *metadata.Image) {
 
 func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 	type disks = map[int32][]Replica
+	ledBriefly := committed(orders(4, 6), 5, epoch.Entry{Epoch: 4, StartOffset: 5})
 	for name, c := range map[string]struct {
 		disks    disks
 		replicas []int32
@@ -98,6 +106,15 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 		"the longer log wins": {disks{1: {orders(5, 9)}, 3: {orders(5, 10)}}, []int32{1, 2, 3}, 3, Recovered},
 		"a later epoch beats a longer log": {
 			disks{1: {orders(5, 90)}, 2: {orders(7, 10)}}, []int32{1, 2, 3}, 2, Recovered},
+		"committed records beat a later epoch that was never committed": {
+			disks{1: {committed(orders(3, 10), 10)}, 2: {ledBriefly}}, []int32{1, 2, 3}, 1, Recovered},
+		"a later epoch above the committed records wins": {
+			disks{1: {committed(orders(3, 10), 5)}, 2: {ledBriefly}}, []int32{1, 2, 3}, 2, Recovered},
+		"a committed later epoch wins after an unclean election": {
+			disks{1: {committed(orders(3, 10), 10)}, 2: {committed(orders(4, 6), 6)}}, []int32{1, 2, 3}, 2, Recovered},
+		"a stale high watermark does not disqualify a log": {
+			disks{1: {committed(orders(4, 6), 6)}, 2: {committed(orders(4, 9), 5, ledBriefly.Uncommitted...)}},
+			[]int32{1, 2, 3}, 2, Recovered},
 		"an empty log beyond deleted records wins": {
 			disks{1: {orders(5, 9)}, 2: {orders(-1, 50)}}, []int32{1, 2, 3}, 2, Recovered},
 		"an empty log behind the others loses": {
@@ -222,6 +239,27 @@ func TestTheLatestOfTwoTopicIDsIsKept(t *testing.T) {
 		if topic, _ := img.Topic("orders"); topic.ID != c.want {
 			t.Errorf("%s: the id is %s, want %s", name, topic.ID, c.want)
 		}
+	}
+}
+
+// Broker 2 was stopped, or backed up, before one topic was deleted and another was deleted and created again.
+func TestTopicsThatTheSurvivingMetadataHasDeletedStayDeleted(t *testing.T) {
+	oldOrders := Replica{Topic: "orders", TopicID: otherID, EndOffset: 7}
+	deleted := Replica{Topic: "deleted", TopicID: kafka.UUID{3, 3}, EndOffset: 7}
+	o := options(surviving(t), map[int32][]Replica{1: {orders(5, 9)}, 2: {oldOrders, deleted}})
+	o.Reports[1].Metadata = surviving(t, &metadata.RemoveTopicRecord{TopicID: ordersID},
+		&metadata.TopicRecord{Name: "orders", TopicID: otherID},
+		&metadata.TopicRecord{Name: "deleted", TopicID: deleted.TopicID})
+	o.Reports[1].Metadata.EndOffset = 50
+	plan, img := recovered(t, o)
+	if _, exists := img.Topic("deleted"); exists {
+		t.Error("the deleted topic is back")
+	}
+	if topic, _ := img.Topic("orders"); topic.ID != ordersID {
+		t.Error("the deleted topic has replaced its successor")
+	}
+	if all := strings.Join(plan.Warnings, "\n"); strings.Count(all, "was deleted") != 2 {
+		t.Errorf("want a warning for each deleted topic:\n%s", all)
 	}
 }
 

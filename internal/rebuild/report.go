@@ -9,6 +9,7 @@ package rebuild
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -47,6 +48,10 @@ type Replica struct {
 	EndOffset int64      `json:"endOffset"`
 	// LastEpoch is the leader epoch of the last record, or -1 if unknown.
 	LastEpoch int32 `json:"lastEpoch"`
+	// HighWatermark is the checkpointed high watermark, at most EndOffset, or 0 if unknown.
+	HighWatermark int64 `json:"highWatermark"`
+	// Uncommitted lists the leader epochs that have records, but none below a known high watermark.
+	Uncommitted []epoch.Entry `json:"uncommitted,omitempty"`
 	// Remote is set if some of the replica's records are only in remote storage.
 	Remote bool `json:"remote,omitempty"`
 }

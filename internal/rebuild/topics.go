@@ -50,8 +50,18 @@ func (p *planner) topics() {
 	for name := range p.old.Topics().All() {
 		onDisk[name] = map[kafka.UUID][]located{}
 	}
+	deleted := p.deletedTopics()
 	for _, r := range p.Reports {
+		warned := map[kafka.UUID]bool{}
 		for _, replica := range r.Replicas {
+			if deleted[replica.TopicID] {
+				if !warned[replica.TopicID] {
+					warned[replica.TopicID] = true
+					p.warn("topic %s with the id %s was deleted; its directories on broker %d will be renamed to "+
+						"-stray and kept", replica.Topic, replica.TopicID, r.Node)
+				}
+				continue
+			}
 			if onDisk[replica.Topic] == nil {
 				onDisk[replica.Topic] = map[kafka.UUID][]located{}
 			}
@@ -63,6 +73,30 @@ func (p *planner) topics() {
 		id := p.chooseID(name, onDisk[name])
 		p.topic(name, id, onDisk[name][id])
 	}
+}
+
+// deletedTopics returns the IDs of the topics that an older copy of the metadata has and the newest one lacks.
+func (p *planner) deletedTopics() map[kafka.UUID]bool {
+	deleted := map[kafka.UUID]bool{}
+	newest := p.reports[p.plan.Source].Metadata
+	for _, r := range p.Reports {
+		// A longer copy, or one from before an earlier recovery, may have topics that the newest one never had.
+		if r.Metadata == nil || r.Metadata.EndOffset >= newest.EndOffset ||
+			r.Metadata.Epoch < metadata.GenerationStart(newest.Epoch) {
+			continue
+		}
+		older, err := r.Metadata.Image()
+		if err != nil {
+			p.warn("the metadata on node %d is unreadable: %s", r.Node, err)
+			continue
+		}
+		for _, topic := range older.Topics().All() {
+			if _, exists := p.old.TopicByID(topic.ID); !exists {
+				deleted[topic.ID] = true
+			}
+		}
+	}
+	return deleted
 }
 
 // chooseID returns the ID of the latest topic with this name. Several exist if it was deleted and created again.
@@ -290,8 +324,11 @@ func (p *planner) skip(epoch int32) int32 {
 }
 
 // mostComplete returns the replica with the highest last epoch and, among those, the highest end offset (KIP-966).
-// Ties go to the broker that is first in order.
+// Replicas that diverge from committed records are skipped. Ties go to the broker that is first in order.
 func mostComplete(found []located, order []int32) located {
+	found = slices.DeleteFunc(slices.Clone(found), func(l located) bool {
+		return slices.ContainsFunc(found, l.divergesFrom)
+	})
 	preferred := func(a, b located) int {
 		return cmp.Or(cmp.Compare(a.EndOffset, b.EndOffset),
 			cmp.Compare(slices.Index(order, b.broker), slices.Index(order, a.broker)))
@@ -306,4 +343,16 @@ func mostComplete(found []located, order []int32) located {
 		return longest
 	}
 	return latest
+}
+
+// divergesFrom reports whether l has uncommitted records of a later epoch at offsets that other has committed. That
+// happens if l led briefly, and the next leader committed older records without writing in its own epoch.
+func (l located) divergesFrom(other located) bool {
+	for _, e := range l.Uncommitted {
+		// Comparing the last epochs too ensures that one replica remains, even with inconsistent reports.
+		if other.LastEpoch >= 0 && other.LastEpoch < min(e.Epoch, l.LastEpoch) && e.StartOffset < other.HighWatermark {
+			return true
+		}
+	}
+	return false
 }

@@ -55,7 +55,7 @@ var layers = []layer{
 	{"log/diskspace", "vfs", offline},
 	{"log", "ledger record epoch vfs log/index log/producer log/diskspace", offline},
 	{"controller", "metadata config", pureLayer},
-	{"rebuild", "metadata", pureLayer},
+	{"rebuild", "epoch metadata", pureLayer},
 	{"shard", "ledger", pureLayer},
 	{"group", "codec ledger metadata shard", pureLayer},
 	{"txn", "codec metadata shard", pureLayer},
