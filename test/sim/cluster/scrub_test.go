@@ -23,6 +23,9 @@ func (w *world) rot() error {
 	}
 	for _, topic := range topics {
 		for _, p := range w.partitionsOf(topic) {
+			if !w.sameLogStart(p) {
+				continue // the others may have deleted the damaged batch
+			}
 			if err := w.hosts[pick(rng, p.replicas...)-1].flipBit(p, rng); err != nil {
 				return err
 			}
@@ -37,6 +40,14 @@ func (w *world) rot() error {
 		}
 		return nil
 	})
+}
+
+func (w *world) sameLogStart(p *partitionState) bool {
+	starts := map[int64]bool{}
+	for _, id := range p.replicas {
+		starts[w.replicaAt(int(id), p.topic.id, p.id).Positions().LogStart] = true
+	}
+	return len(starts) == 1
 }
 
 // flipBit damages a batch of a replica, in a part that its CRC covers.
