@@ -4,11 +4,14 @@
 // it, and a unified diff. The diff is applied to temporary copies of its files and compiled with go test -overlay, so
 // the working tree is never modified. Every run first checks that all patches still apply.
 //
+// With -sample, the bugs are generated instead: instrument.go has the mutation operators, and sample.go the packages.
+//
 // Run it from the module root; it needs git:
 //
-//	go run ./test/mutants            all mutants
-//	go run ./test/mutants NAME...    the named mutants
-//	go run ./test/mutants -turn N    three mutants, different ones for each N
+//	go run ./test/mutants              all patches
+//	go run ./test/mutants NAME...      the named patches
+//	go run ./test/mutants -turn N      three patches, different ones for each N
+//	go run ./test/mutants -sample N    N generated mutants
 package main
 
 import (
@@ -28,6 +31,14 @@ import (
 var (
 	turn     = flag.Int("turn", -1, "run three mutants, selected by this number")
 	baseline = flag.Bool("baseline", true, "check that each test package passes without a patch")
+
+	sample    = flag.Int("sample", 0, "run this many generated mutants instead of the patches")
+	seed      = flag.Uint64("seed", 0, "seed of the sample; 0 picks a new one")
+	match     = flag.String("match", "", "run only the sampled mutants whose description matches this regexp")
+	unreached = flag.Bool("unreached", false, "also list all generated mutants that no test reaches")
+	minKilled = flag.Int("min", 0, "fail if less than this percentage of the sample is killed")
+
+	expectFailures = []string{"RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=1ms"}
 
 	testsLine   = regexp.MustCompile(`(?m)^Tests: (.+)$`)
 	patchedFile = regexp.MustCompile(`(?m)^\+\+\+ b/(.+)$`)
@@ -58,6 +69,9 @@ func run() error {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(tmp) }()
+	if *sample > 0 {
+		return runSample(tmp)
+	}
 	all := make([]mutant, len(patches))
 	for i, patch := range patches {
 		if all[i], err = apply(patch, tmp); err != nil {
@@ -92,18 +106,15 @@ func apply(patch, tmp string) (mutant, error) {
 	if tests == nil {
 		return m, errors.New(`missing "Tests:" line`)
 	}
-	m.packages, m.overlay = strings.Fields(tests[1]), filepath.Join(dir, "overlay.json")
-	replace := map[string]string{}
+	m.packages = strings.Fields(tests[1])
+	files := map[string][]byte{}
 	for _, match := range patchedFile.FindAllStringSubmatch(text, -1) {
-		source, err := os.ReadFile(match[1])
-		if err != nil {
+		if files[match[1]], err = os.ReadFile(match[1]); err != nil {
 			return m, err
 		}
-		target := filepath.Join(dir, match[1])
-		if err := errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.WriteFile(target, source, 0o644)); err != nil {
-			return m, err
-		}
-		replace[match[1]] = target
+	}
+	if m.overlay, err = writeOverlay(dir, files); err != nil {
+		return m, err
 	}
 	git := exec.Command("git", "apply")
 	git.Dir, git.Stdin = dir, strings.NewReader(text)
@@ -111,11 +122,25 @@ func apply(patch, tmp string) (mutant, error) {
 	if output, err := git.CombinedOutput(); err != nil {
 		return m, fmt.Errorf("git apply failed; update the patch to match the code: %w\n%s", err, output)
 	}
+	return m, nil
+}
+
+// writeOverlay writes files, keyed by the path that they replace, under dir. It returns the argument for -overlay.
+func writeOverlay(dir string, files map[string][]byte) (string, error) {
+	replace := map[string]string{}
+	for path, text := range files {
+		target := filepath.Join(dir, path)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.WriteFile(target, text, 0o644)); err != nil {
+			return "", err
+		}
+		replace[path] = target
+	}
 	overlay, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
-		return m, err
+		return "", err
 	}
-	return m, os.WriteFile(m.overlay, overlay, 0o644)
+	path := filepath.Join(dir, "overlay.json")
+	return path, os.WriteFile(path, overlay, 0o644)
 }
 
 // choose returns the mutants that the command line selects.
@@ -181,6 +206,6 @@ func (m mutant) check() error {
 
 func goTest(args ...string) *exec.Cmd {
 	cmd := exec.Command("go", append([]string{"test", "-count=1", "-vet=off", "-failfast"}, args...)...)
-	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=1ms") // failures are expected
+	cmd.Env = append(os.Environ(), expectFailures...)
 	return cmd
 }
