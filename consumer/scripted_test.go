@@ -107,15 +107,20 @@ type scriptedCluster struct {
 	change   chan struct{} // closed at each change
 }
 
-// script starts brokers 1 to n with one empty partition, led by broker 1 in epoch 5.
-func script(t testing.TB, n int) *scriptedCluster {
-	t.Helper()
+func newScriptedCluster(t testing.TB) *scriptedCluster {
 	s := &scriptedCluster{
 		t: t, topic: "t", id: [16]byte{1}, commits: map[int32]scriptedCommit{},
 		override: map[int16]func(int32, kmsg.Request) kmsg.Response{}, max: map[int16]int16{},
 		change: make(chan struct{}),
 	}
 	s.logs = []*scriptedLog{{leader: 1, epoch: 5, lso: -1, replica: -1}}
+	return s
+}
+
+// script starts brokers 1 to n with one empty partition, led by broker 1 in epoch 5.
+func script(t testing.TB, n int) *scriptedCluster {
+	t.Helper()
+	s := newScriptedCluster(t)
 	for i := range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -209,6 +214,11 @@ func (s *scriptedCluster) reply(node int32, req kmsg.Request) kmsg.Response {
 			return resp
 		}
 	}
+	return s.standard(node, req)
+}
+
+// standard returns the response of a broker without overrides.
+func (s *scriptedCluster) standard(node int32, req kmsg.Request) kmsg.Response {
 	switch r := req.(type) {
 	case *kmsg.ApiVersionsRequest:
 		return s.apiVersions()

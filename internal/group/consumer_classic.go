@@ -463,7 +463,11 @@ func (s *Shard) leaveConsumers(
 		}
 	}
 	if gone != nil {
-		s.removeConsumers(now, g, gone, leaveRequested(members[0].Reason), fx)
+		why := leaveRequested(members[0].Reason)
+		if members[0].MemberID == "" {
+			why = removedByAdmin(members[0].Reason)
+		}
+		s.removeConsumers(now, g, gone, why, fx)
 	}
 	return left
 }

@@ -53,7 +53,7 @@ func (r *rig) setTopics(words []string) {
 //	hb NAME id= epoch= [instance= names=T,U regex= owned=T:0,1 (or -) rebalance= assignor= rack= v=] (names=-: none)
 //	resolve                                 resolve pending regular expressions
 //	describe-consumer
-//	join-topics NAME id= topics=T,U [owned=T:0,1] [v=] [instance=]    join as a cooperative classic consumer
+//	join-topics NAME id= topics=T,U [owned=T:0,1] [like join]    join as a cooperative classic consumer
 //	sync-as NAME id= gen= [ID=T:0,1...]     sync; the leader passes assignments
 //	fetch-as NAME TOPIC-P... [id= epoch=]
 func (r *rig) stepConsumer(st step, group, name string) bool {
@@ -96,12 +96,15 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 					kmsg.ConsumerMemberMetadataOwnedPartition{Topic: topicName(t.TopicID), Partitions: t.Partitions})
 			}
 		}
-		req := joinRequest(group, st.str("id", ""), st.str("instance", ""), 45000, 300000, "range:x")
-		req.Version, req.ProtocolType = int16(st.int("v", 3)), "consumer"
-		req.Protocols[0].Metadata = sub.AppendTo(nil)
+		req := joinRequest(group, st.str("id", ""), st.str("instance", ""), int32(st.int("session", 45000)),
+			int32(st.int("rebalance", 300000)), st.str("protocols", "range"))
+		req.Version, req.ProtocolType = int16(st.int("v", 3)), st.str("type", "consumer")
+		for i := range req.Protocols {
+			req.Protocols[i].Metadata = sub.AppendTo(nil)
+		}
 		r.apply(r.s.JoinGroup(r.now, r.handle(name), RequestContext{ClientID: name, ClientHost: "/10.0.0.1"}, req))
 	case "sync-as":
-		protocolType, protocol := "consumer", "range"
+		protocolType, protocol := st.str("type", "consumer"), st.str("protocol", "range")
 		req := &kmsg.SyncGroupRequest{
 			Version: 5, Group: group, MemberID: st.str("id", ""), Generation: int32(st.int("gen", 0)),
 			ProtocolType: &protocolType, Protocol: &protocol,

@@ -35,6 +35,10 @@ func leaveRequested(clientReason *string) departure {
 	return d
 }
 
+func removedByAdmin(clientReason *string) departure {
+	return departure{reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, clientReason)}
+}
+
 func sessionExpired(timeout time.Duration) departure {
 	const cause = "no heartbeat within its session timeout of %v: the process died, paused or lost its connection"
 	return departure{ledger.SessionTimeout, fmt.Sprintf(cause, timeout), timeout}
@@ -112,7 +116,7 @@ func (b *heartbeatUpdate) noteRaised() {
 	reason, actor := ledger.SubscriptionChanged, ledger.Client(b.client.ClientID, b.client.ClientHost)
 	if b.known == nil {
 		reason = ledger.NewMember
-	} else if !b.changed {
+	} else if !b.changed && deref(b.known.Assignor) == deref(b.member.Assignor) {
 		reason, actor = ledger.MetadataChanged, ""
 	}
 	noteGroupEpoch(b.fx, b.g.id, b.epoch, reason, actor)

@@ -4,8 +4,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/stelelog/stele/internal/ledger"
 )
 
 // LeaveGroup removes one member or, from v3, several, with a single rebalance.
@@ -63,9 +61,7 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx
 		if m == nil {
 			return ErrUnknownMemberID
 		}
-		s.removeMember(g, m, departure{
-			reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, reason),
-		}, fx)
+		s.removeMember(g, m, removedByAdmin(reason), fx)
 		return nil
 	}
 	if p := g.pending[id]; p != nil {

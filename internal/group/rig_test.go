@@ -2,7 +2,9 @@ package group
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"regexp"
 	"sort"
 	"strings"
 	"time"
@@ -24,6 +26,7 @@ type rig struct {
 	log        []rigRecord
 	hw         int
 	hold       bool // do not advance the high watermark
+	events     bool // print events instead of records
 	waiting    []rigWrite
 	names      map[ReplyTo]string
 	uuids      int
@@ -33,6 +36,8 @@ type rig struct {
 	images     int64
 	jobs       []func(context.Context) any // pending background jobs
 }
+
+var zeroField = regexp.MustCompile(`"\w+":(0|null|false),?`)
 
 type rigRecord struct {
 	producerID int64
@@ -107,6 +112,11 @@ func (r *rig) apply(fx Effects) {
 		r.append(rigRecord{producerID: producerID, rec: rec})
 	}
 	w.end = len(r.log)
+	for _, note := range fx.Notes {
+		if info, _ := json.Marshal(note.Info); r.events {
+			r.printf("! %s by %q %s", note.Reason, note.Actor, zeroField.ReplaceAll(info, nil))
+		}
+	}
 	if fx.Background != nil {
 		r.jobs = append(r.jobs, fx.Background)
 	}
@@ -128,7 +138,9 @@ func (r *rig) apply(fx Effects) {
 func (r *rig) append(rec rigRecord) {
 	r.log = append(r.log, rec)
 	r.replay(int64(len(r.log) - 1))
-	r.printf("| %s", describeRecord(rec))
+	if !r.events {
+		r.printf("| %s", describeRecord(rec))
+	}
 }
 
 // release moves the high watermark to the end.

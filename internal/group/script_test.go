@@ -25,6 +25,8 @@ import (
 //	txn-commit NAME producer= TOPIC-P=OFFSET...; end-txn producer= commit|abort
 //	fetch NAME [stable] [TOPIC-P...] [tid=]; delete-offsets NAME TOPIC-P...; delete NAME; topic-deleted TOPIC [tid=]
 //	describe; list [states= types=]
+//	events                                  print events instead of records from now on
+//	stats                                   print the gauges and the number of timers, including that of retention
 //	hold, release, fail ERROR               hold or advance the high watermark, or revert to it
 //	topics, hb, resolve, ...                 of consumer groups, see stepConsumer
 //	resign, load                            lose and regain partition leadership
@@ -233,6 +235,10 @@ func (r *rig) step(st step) (*rig, error) {
 		for _, l := range r.s.ListGroups(r.now, words("states"), words("types")) {
 			r.printf("%s %s type=%s protocolType=%q", l.Group, l.State, l.Type, l.ProtocolType)
 		}
+	case "events":
+		r.events = true
+	case "stats":
+		r.printf("%+v timers=%d", r.s.Stats(), r.s.soft.timers.Len())
 	case "hold":
 		r.hold = true
 	case "release":

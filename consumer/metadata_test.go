@@ -1,0 +1,106 @@
+package consumer
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// described returns a response of brokers 0 and 1, in which broker 0 leads each partition of t in the given epoch.
+func described(id byte, epochs ...int32) *kmsg.MetadataResponse {
+	t := kmsg.MetadataResponseTopic{Topic: new("t"), TopicID: [16]byte{id}}
+	for i, e := range epochs {
+		t.Partitions = append(t.Partitions, kmsg.MetadataResponseTopicPartition{Partition: int32(i), LeaderEpoch: e})
+	}
+	return &kmsg.MetadataResponse{
+		Brokers: []kmsg.MetadataResponseBroker{{NodeID: 0}, {NodeID: 1}}, Topics: []kmsg.MetadataResponseTopic{{}, t},
+	}
+}
+
+func cached(c *cluster) string {
+	if t := c.topics["t"]; t != nil {
+		return fmt.Sprint(t.id[0], " ", t.partitions[0].epoch, " ", len(t.partitions), " ", len(c.names))
+	}
+	return fmt.Sprint("none ", len(c.names))
+}
+
+// An older state replaces the cached one only after every broker has reported it twice and rollbackDelay has passed.
+func TestOlderMetadataNeedsConfirmation(t *testing.T) {
+	deleted, unlisted := described(0), described(0)
+	deleted.Topics[1].ErrorCode, unlisted.Topics = codeUnknownTopicOrPartition, nil
+	const current = "2 5 2 1"
+	for name, c := range map[string]struct {
+		older *kmsg.MetadataResponse
+		want  string
+	}{
+		"leader epoch": {described(2, 4, 5), "2 4 2 1"}, "partition count": {described(2, 5), "2 5 1 1"},
+		"topic ID": {described(1, 9, 9), "1 9 2 1"}, "deleted": {deleted, "none 0"}, "unlisted": {unlisted, "none 0"},
+	} {
+		for _, pause := range []time.Duration{rollbackDelay / 6, rollbackDelay} {
+			cache, now := newCluster(), time.Unix(1, 0)
+			cache.update(described(1, 9, 9), true, now)
+			needed := max(5, int(rollbackDelay/pause)+1)
+			for round := range 2 { // the current state ends the first dispute
+				if cache.update(described(2, 5, 5), true, now) {
+					t.Errorf("%s: the current state is disputed", name)
+				}
+				for i := 1; i < needed+round; i++ {
+					now = now.Add(pause)
+					want := current
+					if i == needed {
+						want = c.want
+					}
+					if disputed := cache.update(c.older, true, now); disputed != (i < needed) || cached(&cache) != want {
+						t.Fatalf("%s, every %v, response %d: disputed %t, cached %s", name, pause, i, disputed, cached(&cache))
+					}
+				}
+			}
+			if cache.update(c.older, true, now) || !cache.rewritten["t"] || cache.retired[cache.id("t")] {
+				t.Errorf("%s: the accepted state is disputed or retired", name)
+			}
+		}
+	}
+}
+
+func TestMetadataErrorsAndPartialResponsesChangeNothing(t *testing.T) {
+	cache, electing, other := newCluster(), described(2), described(2)
+	electing.Topics[1].ErrorCode, other.Topics = codeLeaderNotAvailable, nil
+	for _, resp := range []*kmsg.MetadataResponse{described(1, 5), electing, other, described(0, 5)} {
+		if cache.update(resp, false, time.Unix(1, 0)) || cached(&cache) != "1 5 1 1" || cache.rewritten["t"] {
+			t.Errorf("after %+v: %s", resp.Topics, cached(&cache))
+		}
+	}
+}
+
+// A leader hint (KIP-951) is applied only if it is newer and names a known broker.
+func TestLeaderHints(t *testing.T) {
+	cache := newCluster()
+	cache.update(described(1, 5, -1), false, time.Unix(1, 0))
+	for i, c := range []struct {
+		tp   TopicPartition
+		hint leaderAndEpoch
+		want bool
+	}{
+		{tp0, leaderAndEpoch{1, epoch(4)}, false}, {tp0, leaderAndEpoch{1, epoch(5)}, false},
+		{tp0, leaderAndEpoch{7, epoch(6)}, false}, {tp0, leaderAndEpoch{-1, epoch(6)}, false},
+		{tp1, leaderAndEpoch{1, Epoch{}}, false}, {TopicPartition{"u", 0}, leaderAndEpoch{1, epoch(6)}, false},
+		{tp0, leaderAndEpoch{0, epoch(6)}, true}, {tp1, leaderAndEpoch{1, epoch(0)}, true},
+	} {
+		got := cache.hint(c.tp, c.hint)
+		if applied := cache.topics["t"].partitions[c.tp.Partition] == c.hint; got != c.want || applied != c.want {
+			t.Errorf("hint %d: returned %t, applied %t", i, got, applied)
+		}
+	}
+}
+
+func TestHistoryKeepsTheNewestEpochs(t *testing.T) {
+	var h history
+	for e := range int32(maxEpochEntries + 1) {
+		h.assign(e, int64(e))
+	}
+	if first, _ := h.first(); len(h.entries) != maxEpochEntries || first.epoch != 1 {
+		t.Errorf("%d entries from %v", len(h.entries), first)
+	}
+}

@@ -1,0 +1,133 @@
+package txn
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/shard"
+)
+
+func TestStatsAndClients(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	client := func(id string) string { return r.s.Describe(id).Client.ID }
+	for _, id := range []string{"a", "b", "c"} {
+		r.apply(r.s.InitProducerID(r.now, 0, InitRequest{id, 60000, NoProducerID, NoEpoch, Client{ID: "init"}}))
+	}
+	r.add("a", 4000, 0, Version2, "t0", "t1")
+	r.want("client after a broker's request", client("a"), "init")
+	r.request(AddRequest{ID: "b", ProducerID: 5000, Client: Client{ID: "add"}}, []string{"t0"})
+	r.apply(r.s.EndTxn(r.now, 0, EndRequest{"a", 4000, 0, true, Version2, Client{ID: "end"}}))
+	r.want("clients", client("a")+" "+client("b"), "end add")
+	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("t1")})
+	r.want("partitions without a marker", fmt.Sprint(len(r.s.Describe("a").Partitions)), "1")
+	r.want("stats", fmt.Sprint(r.s.Stats()), "{map[Empty:1 Ongoing:1 PrepareCommit:1] 0 0 0 1}")
+	r.at(70 * second)
+	r.mark()
+	r.want("stats", fmt.Sprint(r.s.Stats()), "{map[CompleteAbort:1 CompleteCommit:1 Empty:1] 1 1 1 0}")
+	r.s.Unload()
+	_, scheduled := r.s.NextDeadline()
+	r.want("deadline after unloading", fmt.Sprint(scheduled), "false")
+}
+
+func TestListFiltersByExactAge(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	r.put("a", Metadata{ProducerID: 1, State: Ongoing})
+	for _, c := range []struct {
+		age, filter time.Duration
+		want        string
+	}{{0, 0, "0"}, {0, -1, "1"}, {second, second, "0"}, {second + time.Millisecond, second, "1"}} {
+		r.want(fmt.Sprint(c), fmt.Sprint(len(r.s.List(r.now.Add(c.age), Filter{Duration: c.filter}))), c.want)
+	}
+	for name, want := range map[string]string{"Empty": "Empty true", "Dead": "Dead true", "empty": "Unknown false"} {
+		r.want(name, fmt.Sprint(ParseState(name)), want)
+	}
+}
+
+// Without a free producer id, an exhausted one is neither replaced nor fenced, and the request can be repeated.
+func TestExhaustedEpochWaitsForAProducerID(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	r.put("idle", Metadata{ProducerID: 1, ProducerEpoch: lastEpoch})
+	r.put("open", Metadata{ProducerID: 2, ProducerEpoch: lastEpoch, State: Ongoing})
+	r.noIDs, r.held = true, true
+	r.want("init", r.init("idle", -1, -1), "14")
+	r.want("fence", r.init("open", -1, -1), "14")
+	r.want("end", r.end("open", 2, lastEpoch, Version2, true), "14")
+	r.at(70 * second)
+	r.want("records", fmt.Sprint(len(r.log), r.s.Stats().TimedOut), "2 0")
+	r.noIDs, r.held = false, false
+	r.want("wrong epoch", r.init("idle", 1, 5), "90")
+	r.want("init", r.init("idle", 1, lastEpoch), "(4000,0)")
+	for range 2 {
+		r.want("retry", r.init("idle", 1, lastEpoch), "(4000,0)")
+	}
+	r.want("a newer producer", r.init("idle", -1, -1), "(4000,1)")
+	r.want("late retry", r.init("idle", 1, lastEpoch), "90")
+	r.at(80 * second)
+	r.want("timed out", r.newest(), "CompleteAbort (5000,0) previous 2")
+}
+
+func TestEmptyIDAndTimeoutLimits(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	r.want("requests", r.add("", 1, 0, Version2)+r.verify("", 1, 0)+r.end("", 1, 0, Version2, true), "424242")
+	r.want("unknown id", r.verify("a", 1, 0), "49")
+	for timeout, want := range map[int32]error{
+		0: ErrInvalidTransactionTimeout, 1: nil, 900_000: nil, 900_001: ErrInvalidTransactionTimeout,
+	} {
+		if err := (Config{}).Validate(InitRequest{ID: "a", TimeoutMs: timeout}); err != want {
+			t.Errorf("timeout %d: %v", timeout, err)
+		}
+	}
+}
+
+func TestClientStringsAreCharged(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", 30_000)
+	for i, req := range []InitRequest{{ID: long}, {ID: "a", Client: Client{ID: long}}} {
+		r := newRig(t, Version2)
+		r.config.Memory = &shard.Memory{Max: int64(len(long))}
+		r.load()
+		got := reply[*InitReply](r, func(to shard.ReplyTo) Effects { return r.s.InitProducerID(r.now, to, req) })
+		r.init("b", -1, -1)
+		r.want(fmt.Sprint("request ", i), fmt.Sprint(got.Err == ErrTooManyIDs, " ", r.add("b", 4000, 0, 2, long+"0")), "true 51")
+	}
+}
+
+func TestDamagedAndOversizedRecords(t *testing.T) {
+	t.Parallel()
+	encode := func(id, topic string, state State) (key, value []byte, err error) {
+		return EncodeRecord(&Record{ID: id, Value: &Metadata{State: state, Partitions: []kafka.TopicPartition{{Topic: topic}}}})
+	}
+	for size, want := range map[int]error{32767: nil, 32768: ErrRecordField} {
+		long := strings.Repeat("x", size)
+		_, _, idErr := encode(long, "t", Ongoing)
+		if _, _, topicErr := encode("a", long, Ongoing); idErr != want || topicErr != want {
+			t.Errorf("%d bytes: %v, %v", size, idErr, topicErr)
+		}
+	}
+	key, value, _ := encode("a", "t", Ongoing)
+	_, above, _ := encode("a", "t", PrepareEpochFence+1)
+	_, below, _ := encode("a", "t", -1)
+	damaged := [][2][]byte{{key, above}, {key, below}, {key, append([]byte{255, 255}, value[2:]...)}}
+	for n := range key {
+		damaged = append(damaged, [2][]byte{key[:n], value})
+	}
+	for n := range value {
+		damaged = append(damaged, [2][]byte{key, value[:n]})
+	}
+	for _, d := range damaged {
+		if _, known, err := DecodeRecord(d[0], d[1]); known || !errors.As(err, new(*CorruptRecordError)) {
+			t.Errorf("%x: %t, %v", d, known, err)
+		}
+	}
+	if _, known, err := DecodeRecord([]byte{0, 1}, value); known || err != nil {
+		t.Errorf("an unknown key type: %t, %v", known, err)
+	}
+}
