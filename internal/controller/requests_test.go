@@ -84,14 +84,15 @@ func TestEnablingELRKeepsTopicSettings(t *testing.T) {
 }
 
 func TestSettingsWithoutAnEffectAreRejected(t *testing.T) {
+	const unsupported = "errors.deadletterqueue.group.enable"
 	t.Parallel()
 	k := clusterAt(t, metadata.LevelLatest)
 	k.topic("t", []int32{1})
-	k.want("topic", codeOf(k.setConfig(metadata.ResourceTopic, "t", "preallocate", "true")), "INVALID_CONFIG")
-	k.want("new topic", codeOf(k.create(withConfig(createRequest("n", 1, 1), "preallocate", new("true")))), "INVALID_CONFIG")
+	k.want("topic", codeOf(k.setConfig(metadata.ResourceTopic, "t", unsupported, "true")), "INVALID_CONFIG")
+	k.want("new topic", codeOf(k.create(withConfig(createRequest("n", 1, 1), unsupported, new("true")))), "INVALID_CONFIG")
 	// A value that was taken over from Kafka does not block other changes.
 	k.replay([]metadata.Record{&metadata.ConfigRecord{
-		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "preallocate", Value: new("true"),
+		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: unsupported, Value: new("true"),
 	}})
 	k.want("other setting", codeOf(k.setConfig(metadata.ResourceTopic, "t", "retention.ms", "1")), "ok")
 }
@@ -164,9 +165,37 @@ func TestQuickRestartNeedsTheSameDirectories(t *testing.T) {
 	k := clusterAt(t, metadata.LevelLatest)
 	k.c.BrokerConnectionLost(k.now, 1)
 	k.now = k.now.Add(time.Second)
-	for want, dirs := range map[string][][16]byte{"ok": {dirOf(1)}, "DUPLICATE_BROKER_REGISTRATION": {dirOf(9)}} {
-		req := registration(1, 2)
-		req.LogDirs = dirs
-		k.want("registration", codeOf(k.c.RegisterBroker(k.at(), req)), want)
+	moved := registration(1, 2)
+	moved.LogDirs = [][16]byte{dirOf(9)}
+	k.want("other directories", codeOf(k.c.RegisterBroker(k.at(), moved)), "DUPLICATE_BROKER_REGISTRATION")
+	k.want("the same", codeOf(k.c.RegisterBroker(k.at(), registration(1, 2))), "ok")
+}
+
+// A token is valid through its last millisecond, and a requested period only shortens the configured one (KIP-48).
+func TestTokenLifetimes(t *testing.T) {
+	t.Parallel()
+	sets := []string{
+		"delegation.token.secret.key=s", "delegation.token.max.lifetime.ms=10000", "delegation.token.expiry.time.ms=4000",
+		"delegation.token.expiry.check.interval.ms=1000",
 	}
+	create := func(k *cluster) Result {
+		return k.c.CreateDelegationToken(k.at(), &kmsg.CreateDelegationTokenRequest{}, "User:a", "User:a")
+	}
+	k := clusterAt(t, metadata.LevelDelegationTokens-1, sets...)
+	k.want("old metadata.version", codeOf(create(k)), "UNSUPPORTED_VERSION")
+	k = clusterAt(t, metadata.LevelDelegationTokens, sets...)
+	start, token := k.now.UnixMilli(), k.must(create(k)).Reply.(TokenReply)
+	for _, c := range []struct {
+		wait         time.Duration
+		period, want int64
+	}{{0, 1000, 1000}, {time.Second, 0, 5000}, {4 * time.Second, 9000, 9000}, {4 * time.Second, -1, 10000}, {time.Second, 1, 10000}} {
+		k.pass(c.wait, 1, 2, 3)
+		r := k.must(k.c.RenewDelegationToken(k.at(),
+			&kmsg.RenewDelegationTokenRequest{HMAC: token.HMAC, RenewTimeMillis: c.period}, "User:a"))
+		k.want("expiry", r.Reply.(TokenReply).Token.ExpirationTimestamp-start, fmt.Sprint(c.want))
+	}
+	for range recordsPerRun + 1 {
+		k.must(create(k))
+	}
+	k.want("expired", k.pass(5*time.Second, 1, 2, 3), "map[RemoveDelegationTokenRecord:1002]")
 }

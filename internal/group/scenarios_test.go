@@ -302,7 +302,7 @@ func TestRevocationTimesOutAfterALoad(t *testing.T) {
 
 func TestRegexLimitsAreInclusive(t *testing.T) {
 	t.Parallel()
-	for unit, most := range map[string]int{"a": 32767, "é": maxBeyondASCII, "(?:ab){2,500}": 99} {
+	for unit, most := range map[string]int{"a": 32767, "é": maxBeyondASCII, "(?:ab){2,500}": 66} {
 		_, atLimit := CompileRegex(strings.Repeat(unit, most))
 		if _, beyond := CompileRegex(strings.Repeat(unit, most+1)); atLimit != nil || beyond != errRegexTooLarge {
 			t.Errorf("%s: %v, %v", unit, atLimit, beyond)

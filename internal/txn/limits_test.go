@@ -131,3 +131,36 @@ func TestDamagedAndOversizedRecords(t *testing.T) {
 		t.Errorf("an unknown key type: %t, %v", known, err)
 	}
 }
+
+// Only the last epoch of the previous producer id, before the new id is used, counts as a retry of the rotation.
+func TestRetryAfterProducerIDRotation(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		stored, epoch int16
+		id            int64
+		want          string
+	}{{0, lastEpoch, 1, "(2,0)"}, {1, lastEpoch, 1, "49"}, {0, 5, 1, "49"}, {0, lastEpoch, 3, "49"}, {0, lastEpoch, 2, "90"}} {
+		r := newRig(t, Version2)
+		r.put("a", Metadata{ProducerID: 2, PreviousProducerID: 1, ProducerEpoch: c.stored, State: CompleteCommit})
+		r.want(fmt.Sprint(c), r.end("a", c.id, c.epoch, Version2, true), c.want)
+	}
+}
+
+// A shard that loads a committed decision resumes it, and ids expire on their own schedule, to the millisecond.
+func TestLoadedShardResumesAndExpires(t *testing.T) {
+	t.Parallel()
+	s := NewShard(Config{IDExpiration: 2 * second, ExpiryInterval: second})
+	for i, m := range []Metadata{{State: PrepareCommit, Partitions: []kafka.TopicPartition{tp("t0")}}, {State: Empty}} {
+		s.Replay(int64(i), -1, &Record{ID: fmt.Sprint(i), Value: &m})
+	}
+	s.Committed(2)
+	s.Loaded(time.UnixMilli(0))
+	got := fmt.Sprint(len(s.TakeMarkers()))
+	for range 2 {
+		at, _ := s.NextDeadline()
+		got += fmt.Sprint(" ", at.UnixMilli(), len(s.Tick(at).Records))
+	}
+	if want := "1 1000 0 2000 1"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

@@ -163,7 +163,8 @@ func (r *runner) run(f *testFile, variable string, wall, cpu time.Duration) (res
 		"-test.run", f.pattern, "-test.skip", "SimIsDeterministic$")
 	cmd.Dir, cmd.SysProcAttr = filepath.Dir(f.path), &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = slices.Concat(os.Environ(), expectFailures, []string{
-		variable, "RAPID_SEED=1", "TMPDIR=" + scratch, "STELE_MUTANTS_SERVER=" + filepath.Join(r.tmp, "stele"),
+		variable, "RAPID_SEED=1", "SEEDS=2", "TMPDIR=" + scratch,
+		"STELE_MUTANTS_SERVER=" + filepath.Join(r.tmp, "stele"),
 	})
 	output := &failureWatcher{stop: cancel}
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = output, output, time.Second
