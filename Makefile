@@ -104,6 +104,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(MAKE) differential
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	$(MAKE) mutants TURN=
+	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80'
 	$(MAKE) fuzz
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes

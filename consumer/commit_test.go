@@ -77,7 +77,8 @@ func TestCommitPositionsTakeTheEpochOfTheConsumedRecord(t *testing.T) {
 			v.ok(v.commitAt(Position{Offset: offset}, WithoutEpoch()))
 			v.want("without an epoch", v.stored(0), fmt.Sprintf("{%d -1 }", offset))
 		}
-		v.want("counted and logged", []any{v.Stats().CommitsWithoutEpoch, strings.Count(v.logged(), "without a leader")},
+		v.want("counted and logged", []any{v.Stats().CommitsWithoutEpoch,
+			strings.Count(v.logged(), "without a leader")},
 			"[2 1]")
 		wantError[*NotAssignedError](t, v.commitAt(Position{-1, epoch(5)}), nil)
 		err := v.CommitPositions(v.within(time.Second), map[TopicPartition]Position{tp0: {Offset: 1}, tp1: {Offset: 1}})
@@ -232,7 +233,9 @@ func TestCommittedOffsetLookupIsRetried(t *testing.T) {
 		wantIs(t, errors.Join(errs...), kerr.GroupAuthorizationFailed)
 	})
 	virtually(t, "group-level error", func(t *testing.T, v *virtualCluster) {
-		edit(v, func(_ *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) { r.Groups[0].ErrorCode = codeGroupDenied })
+		edit(v, func(_ *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetchResponse) {
+			r.Groups[0].ErrorCode = codeGroupDenied
+		})
 		v.assign(nil, tp0)
 		records, errs := v.consume(time.Second)
 		v.want("records", records, "0")

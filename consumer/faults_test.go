@@ -29,7 +29,8 @@ func TestUndecodableBatchIsFetchedAgain(t *testing.T) {
 		})
 		v.assign(func(o *Options) { o.SkipCRCs = true }, tp0)
 		records, errs := v.consume(time.Second)
-		v.want("outcome", []any{records, len(errs), wantError[*CorruptRecordError](t, errors.Join(errs...), nil).Offset},
+		v.want("outcome", []any{records, len(errs),
+			wantError[*CorruptRecordError](t, errors.Join(errs...), nil).Offset},
 			"[10 1 4]")
 		v.want("fetched again", slices.Contains(v.fetches(), "0/0+0:4"), "true")
 	})
@@ -75,7 +76,8 @@ func TestPositionPassesAbortedTransactions(t *testing.T) {
 		f, err := v.Poll(v.within(time.Second))
 		v.ok(err)
 		got := slices.Collect(f.Records())
-		v.want("the producer's next transaction", []any{len(got), got[0].Offset, got[0].Timestamp.IsZero()}, "[1 4 true]")
+		v.want("the producer's next transaction", []any{len(got), got[0].Offset, got[0].Timestamp.IsZero()},
+			"[1 4 true]")
 	})
 }
 
@@ -142,7 +144,8 @@ func TestZeroIsNotUnknown(t *testing.T) {
 
 // A seek within the consumed range keeps the epochs below it. Any other seek forgets them.
 func TestSeekTruncatesTheHistory(t *testing.T) {
-	for to, want := range map[int64]string{1: "[]", 2: "[]", 5: "[{3 2}]", 6: "[{3 2} {4 5}]", 8: "[{3 2} {4 5}]", 9: "[]"} {
+	for to, want := range map[int64]string{1: "[]", 2: "[]", 5: "[{3 2}]", 6: "[{3 2} {4 5}]", 8: "[{3 2} {4 5}]",
+		9: "[]"} {
 		m := newMachine(tp0, &machineConfig{})
 		m.setPosition(Position{Offset: 2}, false)
 		m.deliver(m.generation, 3, 2, 5)

@@ -59,8 +59,8 @@ func TestFetchRequestCarriesTheOptions(t *testing.T) {
 		requests, _ := sent[*kmsg.FetchRequest](v)
 		q := requests[len(requests)-1]
 		p := q.Topics[0].Partitions[0]
-		v.want("request", []any{len(requests), len(q.Topics), q.ReplicaState.ID, q.MinBytes, q.MaxBytes, q.MaxWaitMillis,
-			q.IsolationLevel, q.Rack}, "[2 1 -1 2 9000 60000 1 r]")
+		v.want("request", []any{len(requests), len(q.Topics), q.ReplicaState.ID, q.MinBytes, q.MaxBytes,
+			q.MaxWaitMillis, q.IsolationLevel, q.Rack}, "[2 1 -1 2 9000 60000 1 r]")
 		v.want("partition", []any{p.FetchOffset, p.PartitionMaxBytes, p.CurrentLeaderEpoch, p.LastFetchedEpoch,
 			p.LogStartOffset}, "[10 4000 5 5 -1]")
 		metadata, _ := sent[*kmsg.MetadataRequest](v)
@@ -124,7 +124,8 @@ func TestFetchErrorsBackOffAndKeepThePosition(t *testing.T) {
 			v.want("metadata refreshed", len(timesOf[*kmsg.MetadataRequest](v)) > 1, fmt.Sprint(reported == nil))
 			// After an interruption, the broker may have another log under the same leader epoch.
 			last := func(i int) bool { return requests[i].Topics[0].Partitions[0].LastFetchedEpoch == 5 }
-			v.want("last fetched epoch", []bool{last(0), last(3), last(4)}, fmt.Sprint([]bool{false, reported == nil, false}))
+			v.want("last fetched epoch", []bool{last(0), last(3), last(4)},
+				fmt.Sprint([]bool{false, reported == nil, false}))
 		})
 	}
 }
@@ -220,7 +221,8 @@ func TestLeaderHintAvoidsAMetadataRequest(t *testing.T) {
 		v.wantRecords(ms, 2)
 		requests, _ := sent[*kmsg.OffsetForLeaderEpochRequest](v)
 		p := requests[0].Topics[0].Partitions[0]
-		v.want("validation", []any{len(requests), requests[0].ReplicaID, p.CurrentLeaderEpoch, p.LeaderEpoch}, "[1 -1 6 5]")
+		v.want("validation", []any{len(requests), requests[0].ReplicaID, p.CurrentLeaderEpoch, p.LeaderEpoch},
+			"[1 -1 6 5]")
 	})
 }
 

@@ -49,27 +49,27 @@ const (
 // A member commits and calls OnRevoked before it tells the coordinator that it has released a partition.
 func TestRebalanceOrder(t *testing.T) {
 	for name, c := range map[string]struct {
-		protocol                      func(*Options)
-		join, shrink, grow, leave     string
-		rebalances, recordsAfterwards int
+		protocol                  func(*Options)
+		join, shrink, grow, leave string
+		rebalances                int
 	}{
 		"eager": {
 			eager, firstJoin,
 			`commit 1 [0:10@5 1:10@5]; revoked [t-0 t-1]; join "m1"; sync m1 2; assigned [t-0]`,
 			`revoked [t-0]; join "m1"; sync m1 3; assigned [t-0 t-1]`,
-			"commit 3 [1:12@5]; revoked [t-0 t-1]; leave m1", 3, 2,
+			"commit 3 [1:12@5]; revoked [t-0 t-1]; leave m1", 3,
 		},
 		"cooperative": {
 			cooperative, firstJoin,
 			`join "m1"; sync m1 2; commit 2 [1:10@5]; revoked [t-1]; assigned []; join "m1"; sync m1 3; assigned []`,
 			`join "m1"; sync m1 4; assigned [t-1]`,
-			"commit 4 [0:10@5 1:12@5]; revoked [t-0 t-1]; leave m1", 4, 2,
+			"commit 4 [0:10@5 1:12@5]; revoked [t-0 t-1]; leave m1", 4,
 		},
 		"KIP-848": {
 			serverSide, firstHeartbeat,
 			"commit 2 [1:10@5]; revoked [t-1]; epoch 2 owns [0]; epoch 2 owns [0]",
 			"assigned [t-1]; epoch 3 owns [0 1]",
-			"commit 3 [0:10@5 1:12@5]; revoked [t-0 t-1]; epoch -1", 2, 2,
+			"commit 3 [0:10@5 1:12@5]; revoked [t-0 t-1]; epoch -1", 2,
 		},
 	} {
 		virtually(t, name, func(t *testing.T, v *virtualCluster) {
@@ -83,7 +83,7 @@ func TestRebalanceOrder(t *testing.T) {
 			v.wantHistory(c.shrink)
 			v.grow(1, 12)
 			v.reassign(0, 1)
-			v.wantRecords(3*time.Second, c.recordsAfterwards)
+			v.wantRecords(3*time.Second, 2)
 			v.wantHistory(c.grow)
 			v.want("rebalances", v.Stats().Rebalances, fmt.Sprint(c.rebalances))
 			v.ok(v.Close(context.Background()))
@@ -153,8 +153,10 @@ func TestGroupErrorCodes(t *testing.T) {
 			}
 			beats, _ := sent[*kmsg.ConsumerGroupHeartbeatRequest](v)
 			for _, beat := range beats {
-				if beat.MemberID != beats[0].MemberID || beat.MemberID == "AAAAAAAAAAAAAAAAAAAAAA" || beat.MemberID == "" {
-					t.Fatalf("member ID %q after %q; it must be random and last (KIP-1082)", beat.MemberID, beats[0].MemberID)
+				if beat.MemberID != beats[0].MemberID || beat.MemberID == "AAAAAAAAAAAAAAAAAAAAAA" ||
+					beat.MemberID == "" {
+					t.Fatalf("member ID %q after %q; it must be random and last (KIP-1082)", beat.MemberID,
+						beats[0].MemberID)
 				}
 			}
 		})
@@ -268,7 +270,9 @@ func TestGroupRetriesBackOff(t *testing.T) {
 // Poll reports a coordinator that has failed for two request timeouts in a row, and a denied group at once.
 func TestCoordinatorOutageIsReported(t *testing.T) {
 	short := func(o *Options) { o.RequestTimeout = 5 * time.Second }
-	for api, protocol := range map[kmsg.Key]func(*Options){kmsg.Heartbeat: eager, kmsg.ConsumerGroupHeartbeat: serverSide} {
+	for api, protocol := range map[kmsg.Key]func(*Options){
+		kmsg.Heartbeat: eager, kmsg.ConsumerGroupHeartbeat: serverSide,
+	} {
 		virtually(t, api.Name(), func(t *testing.T, v *virtualCluster) {
 			v.joinAndRead(protocol, short)
 			for range 3 {
@@ -335,7 +339,8 @@ func TestMaxPollInterval(t *testing.T) {
 			classic, _ := sent[*kmsg.HeartbeatRequest](v)
 			nextGen, _ := sent[*kmsg.ConsumerGroupHeartbeatRequest](v)
 			if len(classic) > 0 {
-				v.want("heartbeats while the revocation waits for Poll", []any{len(classic), classic[2].MemberID}, "[3 m1]")
+				v.want("heartbeats while the revocation waits for Poll", []any{len(classic), classic[2].MemberID},
+					"[3 m1]")
 			} else {
 				v.want("heartbeats while the revocation waits for Poll", len(nextGen), "5")
 			}
@@ -537,7 +542,9 @@ func TestSubscribeAndAssignExcludeEachOther(t *testing.T) {
 }
 
 func TestCloseBeforeTheJoinCompletesSendsNoLeave(t *testing.T) {
-	for api, protocol := range map[kmsg.Key]func(*Options){kmsg.JoinGroup: eager, kmsg.ConsumerGroupHeartbeat: serverSide} {
+	for api, protocol := range map[kmsg.Key]func(*Options){
+		kmsg.JoinGroup: eager, kmsg.ConsumerGroupHeartbeat: serverSide,
+	} {
 		virtually(t, api.Name(), func(t *testing.T, v *virtualCluster) {
 			v.fail(api, codeTimedOut)
 			v.subscribe(protocol)

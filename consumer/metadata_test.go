@@ -52,8 +52,10 @@ func TestOlderMetadataNeedsConfirmation(t *testing.T) {
 					if i == needed {
 						want = c.want
 					}
-					if disputed := cache.update(c.older, true, now); disputed != (i < needed) || cached(&cache) != want {
-						t.Fatalf("%s, every %v, response %d: disputed %t, cached %s", name, pause, i, disputed, cached(&cache))
+					if disputed := cache.update(c.older, true, now); disputed != (i < needed) ||
+						cached(&cache) != want {
+						t.Fatalf("%s, every %v, response %d: disputed %t, cached %s", name, pause, i, disputed,
+							cached(&cache))
 					}
 				}
 			}

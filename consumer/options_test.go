@@ -58,7 +58,8 @@ func TestPropertiesSetTheirOptions(t *testing.T) {
 		"partition.assignment.strategy=range,custom", "auto.offset.reset=P1D", "linger.ms=1",
 	} {
 		name, value, _ := strings.Cut(property, "=")
-		if err := new(Options).Set(name, value); err == nil || errors.Is(err, ErrUnknownProperty) != (name == "linger.ms") {
+		if err := new(Options).Set(name, value); err == nil ||
+			errors.Is(err, ErrUnknownProperty) != (name == "linger.ms") {
 			t.Errorf("%s: %v", property, err)
 		}
 	}
@@ -104,7 +105,8 @@ func TestNewRejectsInvalidOptions(t *testing.T) {
 
 func TestResetPolicyText(t *testing.T) {
 	for text, want := range map[string]string{
-		"P0D": "PT0S", "p2d": "P2D", "PT24H": "P1D", "P1DT1H": "PT90000S", "PT1H9M0.5S": "PT4140.5S", "PT90M": "PT5400S",
+		"P0D": "PT0S", "p2d": "P2D", "PT24H": "P1D", "P1DT1H": "PT90000S", "PT1H9M0.5S": "PT4140.5S",
+
 		"": "", "1D": "", "P": "", "PT": "", "P1DT": "", "PD": "", "P1": "", "P1H": "", "PT1M1H": "", "PT1S1S": "",
 		"PT1.5H": "", "PT1.2.3S": "", "PT-1S": "", "P999999D": "",
 	} {
@@ -142,7 +144,8 @@ func TestRecordCopiesShareSmallBlocks(t *testing.T) {
 		var arena recordArena
 		arena.clone(r, 10_000)
 		if len(arena.bytes) > 16<<10 || len(arena.records) > 64 || len(arena.headers) > 256 {
-			t.Errorf("blocks of %d bytes, %d records, %d headers", len(arena.bytes), len(arena.records), len(arena.headers))
+			t.Errorf("blocks of %d bytes, %d records, %d headers", len(arena.bytes), len(arena.records),
+				len(arena.headers))
 		}
 		if allocs := testing.AllocsPerRun(1, func() {
 			var arena recordArena

@@ -19,7 +19,8 @@ func TestOffsetQueries(t *testing.T) {
 		v.want("starts", []any{starts, err}, "[map[t-0:4@5 t-1:0@5] <nil>]")
 		requests, _ := sent[*kmsg.ListOffsetsRequest](v)
 		q := requests[0]
-		v.want("request", []any{q.ReplicaID, q.IsolationLevel, q.Topics[0].Partitions[0].CurrentLeaderEpoch}, "[-1 1 5]")
+		v.want("request", []any{q.ReplicaID, q.IsolationLevel, q.Topics[0].Partitions[0].CurrentLeaderEpoch},
+			"[-1 1 5]")
 		ends, err := v.EndOffsets(ctx, tp0, tp1)
 		v.want("ends", []any{ends, err}, "[map[t-0:10@5 t-1:10@5] <nil>]")
 		for at, want := range map[int64]string{-5: "0@5", 0: "0@5", 2500: "3@5", 9001: "0"} {

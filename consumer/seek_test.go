@@ -173,7 +173,8 @@ func TestTransientOutOfRangeKeepsThePosition(t *testing.T) {
 				v.scriptedCluster.commits[0] = scriptedCommit{start.Offset, toWire(start.Epoch), ""}
 				v.assign(nil, tp0)
 				v.wantRecords(200*ms, 10-int(start.Offset))
-				v.want("outcome", []any{v.resets(), v.Stats().Transient, timesOf[*kmsg.FetchRequest](v)[1]}, "[ 1 100ms]")
+				v.want("outcome", []any{v.resets(), v.Stats().Transient, timesOf[*kmsg.FetchRequest](v)[1]},
+					"[ 1 100ms]")
 				v.want("validated", timesOf[*kmsg.OffsetForLeaderEpochRequest](v) != nil,
 					fmt.Sprint(version == 3 && start.Epoch.known))
 			})

@@ -288,7 +288,8 @@ func (v *virtualCluster) coordinate(req kmsg.Request, code int16) kmsg.Response 
 		return req.ResponseKind()
 	case *kmsg.DescribeGroupsRequest:
 		return &kmsg.DescribeGroupsResponse{Groups: []kmsg.DescribeGroupsResponseGroup{{
-			Group: "g", Members: []kmsg.DescribeGroupsResponseGroupMember{{MemberAssignment: encodeAssignment(v.assigned...)}},
+			Group:   "g",
+			Members: []kmsg.DescribeGroupsResponseGroupMember{{MemberAssignment: encodeAssignment(v.assigned...)}},
 		}}}
 	case *kmsg.ConsumerGroupHeartbeatRequest:
 		line := fmt.Sprint("epoch ", req.MemberEpoch)

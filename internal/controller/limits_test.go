@@ -91,7 +91,9 @@ func (k *cluster) setQuota(entity string, ops ...kmsg.AlterClientQuotasRequestEn
 			entry.Entity[len(entry.Entity)-1].Name = &name
 		}
 	}
-	return k.c.AlterClientQuotas(k.at(), &kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{entry}})
+	return k.c.AlterClientQuotas(k.at(), &kmsg.AlterClientQuotasRequest{
+		Entries: []kmsg.AlterClientQuotasRequestEntry{entry},
+	})
 }
 
 func quotaOp(key string, value float64) kmsg.AlterClientQuotasRequestEntryOp {
@@ -193,7 +195,8 @@ func TestLimitsAreInclusive(t *testing.T) {
 			return k.createACLs(rule(2, 3, "r", "User:a", fmt.Sprint("::/", n), 3, 3))
 		}, "INVALID_REQUEST"},
 		{MaxRecordsPerRequest, func(n int) Result { return k.createACLs(acls(n)...) }, "POLICY_VIOLATION"},
-		{MaxRecordsPerRequest - 1, func(n int) Result { return k.create(createRequest("n", int32(n), 1)) }, "POLICY_VIOLATION"},
+		{MaxRecordsPerRequest - 1, func(n int) Result { return k.create(createRequest("n", int32(n), 1)) },
+			"POLICY_VIOLATION"},
 		{MaxRecordsPerRequest + 1, func(n int) Result { return grow(n) }, "INVALID_PARTITIONS"},
 		{MaxRecordsPerRequest, func(n int) Result { return grow(2, n) }, "POLICY_VIOLATION"},
 		{3, func(n int) Result { return k.create(createRequest("n", 1, int16(n))) }, "INVALID_REPLICATION_FACTOR"},
@@ -233,7 +236,8 @@ func TestInvalidRequestsWriteNothing(t *testing.T) {
 	rate, epoch := quotaOp("producer_byte_rate", 1), k.broker(1).Epoch
 	noPassword := scramUp("u", 1, 4096)
 	noPassword.SaltedPassword = nil
-	const topics, brokers, appendOp = metadata.ResourceTopic, metadata.ResourceBroker, kmsg.IncrementalAlterConfigOpAppend
+	const topics, brokers, appendOp = metadata.ResourceTopic, metadata.ResourceBroker,
+		kmsg.IncrementalAlterConfigOpAppend
 	for want, results := range map[string][]Result{
 		"INVALID_REQUEST": {
 			acl(""), acl("host/8"), acl("fe80::1%eth0/64"), acl("10.0.0.0/x"),
@@ -241,12 +245,15 @@ func TestInvalidRequestsWriteNothing(t *testing.T) {
 			assigned(1, -1, 0, 1), assigned(-1, 1, 0, 1), k.create(createRequest(kafka.MetadataTopic, 1, 1)),
 			edit(topics, ""), edit(brokers, "-1"), edit(brokers, "x"), edit(metadata.ResourceGroup, ""),
 			edit(metadata.ResourceClientMetrics, ""), edit(metadata.ResourceBrokerLogger, "1"),
-			edit(topics, "t", configOp{appendOp, "cleanup.policy", nil}), edit(topics, "t", configOp{9, "retention.ms", nil}),
+			edit(topics, "t", configOp{appendOp, "cleanup.policy", nil}),
+			edit(topics, "t", configOp{9, "retention.ms", nil}),
 			k.setConfig(metadata.ResourceClientMetrics, "m", "unknown", "1"),
 			replace(retention, retention), replace(kmsg.AlterConfigsRequestResourceConfig{Name: "retention.ms"}),
-			k.setQuota("", rate), k.setQuota("group=g", rate), k.setQuota("user,user=a", rate), k.setQuota("user=", rate),
+			k.setQuota("", rate), k.setQuota("group=g", rate), k.setQuota("user,user=a", rate),
+			k.setQuota("user=", rate),
 			k.setQuota("user,ip", rate), k.setQuota("ip", rate), k.setQuota("user", rate, rate),
-			k.setQuota("user", quotaOp("request_percentage", 0)), k.setQuota("user", quotaOp("request_percentage", math.NaN())),
+			k.setQuota("user", quotaOp("request_percentage", 0)),
+			k.setQuota("user", quotaOp("request_percentage", math.NaN())),
 			k.setQuota("user", quotaOp("request_percentage", math.Inf(1))), k.setQuota("user", quotaOp(rate.Key, 1.5)),
 			k.setQuota("user", quotaOp(rate.Key, 1<<63)),
 		},
@@ -256,7 +263,8 @@ func TestInvalidRequestsWriteNothing(t *testing.T) {
 			k.reassignTo("t", []int32{}...), k.reassignTo("t", 1, 1), k.reassignTo("t", 9),
 		},
 		"INVALID_CONFIG": {
-			edit(topics, "t", configOp{appendOp, "unknown", new("a")}), k.setConfig(metadata.ResourceGroup, "g", "x", "1"),
+			edit(topics, "t", configOp{appendOp, "unknown", new("a")}),
+			k.setConfig(metadata.ResourceGroup, "g", "x", "1"),
 			k.setConfig(metadata.ResourceClientMetrics, "m", "interval.ms", "x"),
 			k.create(withConfig(createRequest(kafka.GroupTopic, 1, 1), "remote.storage.enable", new("true"))),
 		},
@@ -316,7 +324,8 @@ func TestReassignmentStates(t *testing.T) {
 	k.inSync("t", 0, 2, 1)
 	k.reassignTo("t", 4, 1, 2)
 	k.reassignTo("t", 4, 1, 3) // one of the same size needs only the added ones
-	k.want("reply", codeOf(k.apply(k.c.AlterPartition(k.at(), alterRequest(k, 2, topic.ID, k.partition("t", 0), 2, 3)))),
+	k.want("reply", codeOf(k.apply(k.c.AlterPartition(k.at(),
+		alterRequest(k, 2, topic.ID, k.partition("t", 0), 2, 3)))),
 		"NEW_LEADER_ELECTED")
 	k.want("replaced", state(), "[[4 1 3] [] [] [3] 3]")
 }
@@ -354,7 +363,8 @@ func TestQuotaFilters(t *testing.T) {
 		}
 	}
 	for i, f := range []ACLFilter{
-		{ResourceType: 1, PatternType: 1, Operation: 1, PermissionType: 1}, {PatternType: 1, Operation: 1, PermissionType: 1},
+		{ResourceType: 1, PatternType: 1, Operation: 1, PermissionType: 1},
+		{PatternType: 1, Operation: 1, PermissionType: 1},
 		{ResourceType: 1, Operation: 1, PermissionType: 1}, {ResourceType: 1, PatternType: 1, PermissionType: 1},
 		{ResourceType: 1, PatternType: 1, Operation: 1},
 	} {
@@ -404,24 +414,25 @@ func TestRestoreTopicsAndCredentials(t *testing.T) {
 	k := clusterAt(t, metadata.LevelLatest)
 	existing := k.topic("old", []int32{1})
 	k.must(k.upsert(scramUp("kept", 2, 8192)))
-	credential := func(name string, change func(*metadata.UserScramCredentialRecord)) *metadata.UserScramCredentialRecord {
+	type stored = metadata.UserScramCredentialRecord
+	credential := func(name string, change func(*stored)) *stored {
 		key := bytes.Repeat([]byte{1}, sha512.Size)
-		rec := &metadata.UserScramCredentialRecord{Name: name, Mechanism: 2, Iterations: 4096, StoredKey: key, ServerKey: key}
+		rec := &stored{Name: name, Mechanism: 2, Iterations: 4096, StoredKey: key, ServerKey: key}
 		if change != nil {
 			change(rec)
 		}
 		return rec
 	}
-	restore := func(identity TopicIdentity, credentials ...*metadata.UserScramCredentialRecord) Result {
+	restore := func(identity TopicIdentity, credentials ...*stored) Result {
 		req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{createRequest("t", 1, 1)}}
 		return k.c.RestoreTopics(k.at(), req, Restore{map[string]TopicIdentity{"t": identity}, credentials})
 	}
 	id := kafka.UUID{7}
 	valid := TopicIdentity{id, math.MaxInt32 / 2}
-	for _, identity := range []TopicIdentity{{existing.ID, 1}, {kafka.ZeroUUID, 1}, {id, 0}, {id, valid.LeaderEpoch + 1}} {
+	for _, identity := range []TopicIdentity{{existing.ID, 1}, {kafka.ZeroUUID, 1}, {id, 0},
+		{id, valid.LeaderEpoch + 1}} {
 		k.want(fmt.Sprint(identity), codeOf(restore(identity)), "INVALID_REQUEST")
 	}
-	type stored = metadata.UserScramCredentialRecord
 	for i, damage := range []func(*stored){
 		func(c *stored) { c.Iterations-- }, func(c *stored) { c.Mechanism = 1 }, func(c *stored) { c.Name = "" },
 		func(c *stored) { c.StoredKey = nil }, func(c *stored) { c.ServerKey = nil },
@@ -429,14 +440,16 @@ func TestRestoreTopicsAndCredentials(t *testing.T) {
 	} {
 		k.want(fmt.Sprint("damage ", i), restore(valid, credential("u", damage)).Err != nil, "true")
 	}
-	k.want("too many", codeOf(restore(valid, slices.Repeat([]*stored{credential("u", nil)}, MaxRecordsPerRequest+1)...)),
+	k.want("too many", codeOf(restore(valid, slices.Repeat([]*stored{credential("u", nil)},
+		MaxRecordsPerRequest+1)...)),
 		"POLICY_VIOLATION")
 	reply := k.must(restore(valid, credential("kept", nil), credential("new", nil))).Reply.(CreateTopicsReply)
 	k.want("restored", []any{reply.Users, reply.ProducerIDsIssued, reply.Topics[0].TopicID == id,
 		k.partition("t", 0).LeaderEpoch == valid.LeaderEpoch}, "[[new] false true true]")
 	k.want("credentials", DescribeUserScramCredentials(k.c.Image(), &kmsg.DescribeUserSCRAMCredentialsRequest{}),
 		"[{kept [{2 8192}] <nil>} {new [{2 4096}] <nil>}]")
-	k.must(k.c.AllocateProducerIDs(k.at(), &kmsg.AllocateProducerIDsRequest{BrokerID: 1, BrokerEpoch: k.broker(1).Epoch}))
+	k.must(k.c.AllocateProducerIDs(k.at(), &kmsg.AllocateProducerIDsRequest{BrokerID: 1,
+		BrokerEpoch: k.broker(1).Epoch}))
 	k.want("producer ids", restore(valid).Reply.(CreateTopicsReply).ProducerIDsIssued, "true")
 }
 
@@ -496,7 +509,8 @@ func TestFullDirectories(t *testing.T) {
 
 func TestAlterPartitionBeforeVersion3(t *testing.T) {
 	t.Parallel()
-	for version, unknown := range []string{"UNKNOWN_TOPIC_OR_PARTITION", "UNKNOWN_TOPIC_OR_PARTITION", "UNKNOWN_TOPIC_ID"} {
+	for version, unknown := range []string{"UNKNOWN_TOPIC_OR_PARTITION", "UNKNOWN_TOPIC_OR_PARTITION",
+		"UNKNOWN_TOPIC_ID"} {
 		k := clusterAt(t, metadata.LevelLatest)
 		topic := k.topic("t", []int32{1, 2, 3})
 		req := alterRequest(k, 1, kafka.UUID{9}, k.partition("t", 0))

@@ -21,10 +21,11 @@ func TestValidateOnlyWritesNothing(t *testing.T) {
 		edit.ValidateOnly = validate
 		for i, r := range []Result{
 			k.c.IncrementalAlterConfigs(k.at(), edit),
-			k.c.AlterConfigs(k.at(), &kmsg.AlterConfigsRequest{ValidateOnly: validate, Resources: []kmsg.AlterConfigsRequestResource{{
-				ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t",
-				Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("1")}},
-			}}}),
+			k.c.AlterConfigs(k.at(), &kmsg.AlterConfigsRequest{ValidateOnly: validate,
+				Resources: []kmsg.AlterConfigsRequestResource{{
+					ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t",
+					Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("1")}},
+				}}}),
 			k.c.AlterClientQuotas(k.at(), &kmsg.AlterClientQuotasRequest{ValidateOnly: validate,
 				Entries: []kmsg.AlterClientQuotasRequestEntry{{
 					Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "user"}},
@@ -48,12 +49,14 @@ func TestRegisteredControllersHoldFeaturesBack(t *testing.T) {
 		return k.apply(k.c.RegisterController(k.at(), &kmsg.ControllerRegistrationRequest{
 			ControllerID: 9, Listeners: []kmsg.ControllerRegistrationRequestListener{{Name: "C", Host: "h", Port: 1}},
 			Features: []kmsg.ControllerRegistrationRequestFeature{
-				{Name: metadata.FeatureMetadataVersion, MinSupportedVersion: int16(lowest), MaxSupportedVersion: int16(highest)},
+				{Name: metadata.FeatureMetadataVersion, MinSupportedVersion: int16(lowest),
+					MaxSupportedVersion: int16(highest)},
 			},
 		}))
 	}
 	upgrade := func() string {
-		return codeOf(k.updateFeatures(1, featureUpdate{metadata.FeatureMetadataVersion, int16(level + 1), featureUpgrade}))
+		return codeOf(k.updateFeatures(1, featureUpdate{metadata.FeatureMetadataVersion, int16(level + 1),
+			featureUpgrade}))
 	}
 	k.want("too new", codeOf(register(level+1, level+1)), "UNSUPPORTED_VERSION")
 	k.want("endpoints", len(register(level, level).Records[0].(*metadata.RegisterControllerRecord).EndPoints), "1")
@@ -69,7 +72,8 @@ func TestEnablingELRKeepsTopicSettings(t *testing.T) {
 	k := clusterAt(t, metadata.LevelELR)
 	k.topic("t", []int32{1})
 	resources := []metadata.ConfigResource{
-		{Type: metadata.ResourceTopic, Name: "t"}, {Type: metadata.ResourceBroker}, {Type: metadata.ResourceBroker, Name: "2"},
+		{Type: metadata.ResourceTopic, Name: "t"}, {Type: metadata.ResourceBroker},
+		{Type: metadata.ResourceBroker, Name: "2"},
 	}
 	for _, r := range resources {
 		k.must(k.setConfig(r.Type, r.Name, "min.insync.replicas", "2"))
@@ -89,7 +93,8 @@ func TestSettingsWithoutAnEffectAreRejected(t *testing.T) {
 	k := clusterAt(t, metadata.LevelLatest)
 	k.topic("t", []int32{1})
 	k.want("topic", codeOf(k.setConfig(metadata.ResourceTopic, "t", unsupported, "true")), "INVALID_CONFIG")
-	k.want("new topic", codeOf(k.create(withConfig(createRequest("n", 1, 1), unsupported, new("true")))), "INVALID_CONFIG")
+	k.want("new topic", codeOf(k.create(withConfig(createRequest("n", 1, 1), unsupported, new("true")))),
+		"INVALID_CONFIG")
 	// A value that was taken over from Kafka does not block other changes.
 	k.replay([]metadata.Record{&metadata.ConfigRecord{
 		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: unsupported, Value: new("true"),
@@ -137,7 +142,8 @@ func TestElectionOfAllPartitionsOmitsThoseThatNeedNone(t *testing.T) {
 	k.unfence(1)
 	k.inSync("t", 0, 2, 1)
 	var got []string
-	for _, p := range k.must(k.c.ElectLeaders(k.at(), &kmsg.ElectLeadersRequest{})).Reply.(ElectLeadersReply).Partitions {
+	for _, p := range k.must(k.c.ElectLeaders(k.at(),
+		&kmsg.ElectLeadersRequest{})).Reply.(ElectLeadersReply).Partitions {
 		got = append(got, fmt.Sprint(p.Partition, ":", codeOf(Result{Err: p.Err})))
 	}
 	k.want("results", []any{got, k.partition("t", 0).Leader}, "[[0:ok 2:PREFERRED_LEADER_NOT_AVAILABLE] 1]")
@@ -175,7 +181,8 @@ func TestQuickRestartNeedsTheSameDirectories(t *testing.T) {
 func TestTokenLifetimes(t *testing.T) {
 	t.Parallel()
 	sets := []string{
-		"delegation.token.secret.key=s", "delegation.token.max.lifetime.ms=10000", "delegation.token.expiry.time.ms=4000",
+		"delegation.token.secret.key=s", "delegation.token.max.lifetime.ms=10000",
+		"delegation.token.expiry.time.ms=4000",
 		"delegation.token.expiry.check.interval.ms=1000",
 	}
 	create := func(k *cluster) Result {
@@ -188,7 +195,8 @@ func TestTokenLifetimes(t *testing.T) {
 	for _, c := range []struct {
 		wait         time.Duration
 		period, want int64
-	}{{0, 1000, 1000}, {time.Second, 0, 5000}, {4 * time.Second, 9000, 9000}, {4 * time.Second, -1, 10000}, {time.Second, 1, 10000}} {
+	}{{0, 1000, 1000}, {time.Second, 0, 5000}, {4 * time.Second, 9000, 9000}, {4 * time.Second, -1, 10000},
+		{time.Second, 1, 10000}} {
 		k.pass(c.wait, 1, 2, 3)
 		r := k.must(k.c.RenewDelegationToken(k.at(),
 			&kmsg.RenewDelegationTokenRequest{HMAC: token.HMAC, RenewTimeMillis: c.period}, "User:a"))

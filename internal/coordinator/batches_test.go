@@ -74,7 +74,8 @@ func TestLoadAppliesMarkersAndSkipsUnknownRecords(t *testing.T) {
 		for i, commit := range []bool{true, false} {
 			req := txnOffsetOf("g", int64(i+1))
 			_, _ = r.TxnOffsetCommit(t.Context(), req, nil)
-			_ = r.CompleteTransaction(t.Context(), 0, record.EndTxnMarker{ProducerID: req.ProducerID, Commit: commit}, true)
+			_ = r.CompleteTransaction(t.Context(), 0, record.EndTxnMarker{ProducerID: req.ProducerID, Commit: commit},
+				true)
 		}
 		unknown := record.NewBuilder(record.BuilderOptions{})
 		_ = unknown.Append(1, []byte{0, 99}, []byte{0, 0}, nil)

@@ -329,9 +329,8 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 		if len(written) > 0 {
 			t.written(ctx, written)
 		}
-		if rejected {
-			t.notify(ctx, func(r *txnRunner) { r.shard.MarkersRejected(t.marker) })
-		} else if len(retry) > 0 && !t.ended() {
+		// A fenced transaction stays prepared until the shard is loaded again.
+		if !rejected && len(retry) > 0 && !t.ended() {
 			m.retry(t, retry)
 		}
 	}
@@ -348,13 +347,9 @@ func (t *markerTask) ended() bool {
 }
 
 func (t *markerTask) written(ctx context.Context, partitions []kafka.TopicPartition) {
-	t.notify(ctx, func(r *txnRunner) { r.shard.MarkersWritten(r.now(), t.marker, partitions) })
-}
-
-func (t *markerTask) notify(ctx context.Context, fn func(r *txnRunner)) {
 	_ = t.owner.enqueue(ctx, func(r *txnRunner) {
 		if r.loads.Load() == t.load {
-			fn(r)
+			r.shard.MarkersWritten(r.now(), t.marker, partitions)
 		}
 	}) // on error, the next load resumes the transaction
 }

@@ -72,7 +72,8 @@ func TestRequestsWithoutTheShard(t *testing.T) {
 		ctx := t.Context()
 		check := func(want error) {
 			for i, err := range []error{
-				errorOf(r.DescribeGroup(ctx, "g")), errorOf(r.DescribeConsumerGroup(ctx, "g")), errorOf(r.AllOffsets(ctx, 0)),
+				errorOf(r.DescribeGroup(ctx, "g")), errorOf(r.DescribeConsumerGroup(ctx, "g")),
+				errorOf(r.AllOffsets(ctx, 0)),
 				errorOf(r.DeleteGroup(ctx, "g")), errorOf(r.TxnOffsetCommit(ctx, txnOffsetOf("g", 1), nil)),
 				r.CompleteTransaction(ctx, 0, record.EndTxnMarker{}, true), errorOf(tx.Describe(ctx, "a")),
 				errorOf(tx.InitProducerID(ctx, txn.InitRequest{ID: "a", TimeoutMs: 1})),
@@ -198,7 +199,8 @@ func TestWaitingJoinIsParkedAndFailedOnUnload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory, p := &shard.Memory{Max: 1 << 20}, newMemoryPartition()
 		r := New(Options{
-			Config: group.Config{NewUUID: func() string { return "1" }, Memory: memory}, Logger: slog.New(slog.DiscardHandler),
+			Config: group.Config{NewUUID: func() string { return "1" }, Memory: memory},
+			Logger: slog.New(slog.DiscardHandler),
 		})
 		defer r.Close()
 		r.SetPartitions(1)
@@ -239,7 +241,8 @@ func TestDeletedTopicsLoseTheirOffsets(t *testing.T) {
 			}
 			_, _ = r.OffsetCommit(t.Context(), commitOf("g", 0, 1, 0))
 			expect(t, "1", apply(&metadata.NoOpRecord{}))
-			expect(t, "1", apply(&metadata.PartitionRecord{PartitionID: 1, TopicID: kafka.UUID{7}, Replicas: []int32{1}}))
+			expect(t, "1", apply(&metadata.PartitionRecord{PartitionID: 1, TopicID: kafka.UUID{7},
+				Replicas: []int32{1}}))
 			expect(t, "0", apply(&metadata.RemoveTopicRecord{TopicID: kafka.UUID{7}}))
 		})
 	}

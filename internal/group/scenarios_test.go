@@ -94,13 +94,16 @@ func TestEstimatesCoverEveryField(t *testing.T) {
 		groupValueBytes(long, &GroupMetadataValue{}), member(GroupMetadataMember{MemberID: long}),
 		member(GroupMetadataMember{ClientID: long}), member(GroupMetadataMember{ClientHost: long}),
 		member(GroupMetadataMember{Subscription: []byte(long)}), member(GroupMetadataMember{Assignment: []byte(long)}),
-		consumerMemberBytes(long, &ConsumerMemberValue{}), consumerMemberBytes("", &ConsumerMemberValue{ClientHost: long}),
+		consumerMemberBytes(long, &ConsumerMemberValue{}),
+		consumerMemberBytes("", &ConsumerMemberValue{ClientHost: long}),
 		consumerMemberBytes("", &ConsumerMemberValue{Assignor: &long}),
 		consumerMemberBytes("", &ConsumerMemberValue{Topics: []string{long}}),
 		targetBytes(long, &ConsumerTargetMemberValue{}), targetBytes("", &ConsumerTargetMemberValue{Partitions: many}),
-		currentBytes("", &ConsumerCurrentValue{Assigned: many}), currentBytes("", &ConsumerCurrentValue{Revoking: many}),
+		currentBytes("", &ConsumerCurrentValue{Assigned: many}),
+		currentBytes("", &ConsumerCurrentValue{Revoking: many}),
 		regexBytes(long, &ConsumerRegexValue{}), regexBytes("", &ConsumerRegexValue{Topics: []string{long}}),
-		offsetBytes("", long, &OffsetCommitValue{}), (&pendingMember{id: long}).bytes(), (&classicGroup{id: long}).bytes(),
+		offsetBytes("", long, &OffsetCommitValue{}), (&pendingMember{id: long}).bytes(),
+		(&classicGroup{id: long}).bytes(),
 	} {
 		if n < int64(len(long)) {
 			t.Errorf("value %d counts as %d bytes", i, n)
@@ -150,10 +153,12 @@ func TestEmbeddedConsumerProtocol(t *testing.T) {
 	r.setTopics([]string{"T:3"})
 	for version, want := range []string{"map[]", "map[T:[1 2]]", "map[T:[1 2]]", "map[T:[1 2]]r", "map[T:[1 2]]r"} {
 		encoded := (&kmsg.ConsumerMemberMetadata{
-			Version: int16(version), Topics: []string{"T", "U"}, UserData: []byte("data"), Generation: 7, Rack: new("r"),
+			Version: int16(version), Topics: []string{"T", "U"}, UserData: []byte("data"), Generation: 7,
+			Rack:            new("r"),
 			OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "T", Partitions: []int32{1, 2}}},
 		}).AppendTo(nil)
-		if sub, ok := readSubscription(encoded); !ok || fmt.Sprint(sub.topics, sub.owned, deref(sub.rack)) != "[T U] "+want {
+		if sub, ok := readSubscription(encoded); !ok ||
+			fmt.Sprint(sub.topics, sub.owned, deref(sub.rack)) != "[T U] "+want {
 			t.Errorf("version %d: %+v, %t", version, sub, ok)
 		}
 		if _, ok := readSubscription(encoded[:len(encoded)-1]); ok {
@@ -198,7 +203,8 @@ func TestDamagedAndOversizedRecords(t *testing.T) {
 	t.Parallel()
 	records := func(s string) []Record {
 		return []Record{
-			&OffsetCommitRecord{"g", "t", 0, &OffsetCommitValue{Metadata: s, ExpireTimestamp: -1, TopicID: kafka.UUID{1}}},
+			&OffsetCommitRecord{"g", "t", 0, &OffsetCommitValue{Metadata: s, ExpireTimestamp: -1,
+				TopicID: kafka.UUID{1}}},
 			&OffsetCommitRecord{"g", s, 0, &OffsetCommitValue{}},
 			&GroupMetadataRecord{"g", &GroupMetadataValue{Members: []GroupMetadataMember{{ClientID: s}}}},
 			&ConsumerMemberRecord{"g", "m", &ConsumerMemberValue{Topics: []string{s}}},
@@ -294,7 +300,8 @@ func TestUnknownMemberStateIsRepaired(t *testing.T) {
 func TestRevocationTimesOutAfterALoad(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{ConsumerSettings: consumerConfig(step{})})
-	r.steps(t, "topics T:2", "hb a names=T rebalance=10000", "hb b names=T", "hb a epoch=2", "resign", "load", "at 10000")
+	r.steps(t, "topics T:2", "hb a names=T rebalance=10000", "hb b names=T", "hb a epoch=2", "resign", "load",
+		"at 10000")
 	if members := r.s.DescribeConsumerGroup("g").Members; len(members) != 1 || members[0].ID != "b" {
 		t.Errorf("%+v", members)
 	}

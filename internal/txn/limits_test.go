@@ -96,14 +96,16 @@ func TestClientStringsAreCharged(t *testing.T) {
 		r.load()
 		got := reply[*InitReply](r, func(to shard.ReplyTo) Effects { return r.s.InitProducerID(r.now, to, req) })
 		r.init("b", -1, -1)
-		r.want(fmt.Sprint("request ", i), fmt.Sprint(got.Err == ErrTooManyIDs, " ", r.add("b", 4000, 0, 2, long+"0")), "true 51")
+		r.want(fmt.Sprint("request ", i), fmt.Sprint(got.Err == ErrTooManyIDs, " ", r.add("b", 4000, 0, 2, long+"0")),
+			"true 51")
 	}
 }
 
 func TestDamagedAndOversizedRecords(t *testing.T) {
 	t.Parallel()
 	encode := func(id, topic string, state State) (key, value []byte, err error) {
-		return EncodeRecord(&Record{ID: id, Value: &Metadata{State: state, Partitions: []kafka.TopicPartition{{Topic: topic}}}})
+		return EncodeRecord(&Record{ID: id, Value: &Metadata{State: state,
+			Partitions: []kafka.TopicPartition{{Topic: topic}}}})
 	}
 	for size, want := range map[int]error{32767: nil, 32768: ErrRecordField} {
 		long := strings.Repeat("x", size)
@@ -139,7 +141,8 @@ func TestRetryAfterProducerIDRotation(t *testing.T) {
 		stored, epoch int16
 		id            int64
 		want          string
-	}{{0, lastEpoch, 1, "(2,0)"}, {1, lastEpoch, 1, "49"}, {0, 5, 1, "49"}, {0, lastEpoch, 3, "49"}, {0, lastEpoch, 2, "90"}} {
+	}{{0, lastEpoch, 1, "(2,0)"}, {1, lastEpoch, 1, "49"}, {0, 5, 1, "49"}, {0, lastEpoch, 3, "49"},
+		{0, lastEpoch, 2, "90"}} {
 		r := newRig(t, Version2)
 		r.put("a", Metadata{ProducerID: 2, PreviousProducerID: 1, ProducerEpoch: c.stored, State: CompleteCommit})
 		r.want(fmt.Sprint(c), r.end("a", c.id, c.epoch, Version2, true), c.want)

@@ -25,7 +25,6 @@ type sending struct {
 	producerID    int64
 	producerEpoch int16
 	left          []kafka.TopicPartition // sorted
-	givenUp       bool
 }
 
 // decide queues the markers of a prepared transaction, or its completion if it has no partitions.
@@ -71,17 +70,6 @@ func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []kafka.
 	if len(left) == 0 {
 		s.due = append(s.due, completion{now, marker.ID, out})
 	}
-}
-
-// MarkersRejected records that a partition has a newer coordinator epoch or producer epoch. The shard abandons the
-// transaction until it is reloaded.
-func (s *Shard) MarkersRejected(marker Marker) {
-	out := s.sending[marker.ID]
-	if out == nil || out != marker.of {
-		return
-	}
-	out.givenUp = true
-	s.givenUpTotal++
 }
 
 // complete writes the completion records that are due.

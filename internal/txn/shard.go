@@ -61,15 +61,14 @@ type Shard struct {
 	sending map[string]*sending // prepared transactions, by id
 	outbox  []Marker
 	// due lists the scheduled completion records.
-	due          []completion
-	nextAbort    time.Time
-	nextExpiry   time.Time
-	writes       map[shard.WriteID][]completion // completions that are being written
-	lastWrite    shard.WriteID
-	doneCommits  uint64
-	doneAborts   uint64
-	timedOut     uint64
-	givenUpTotal uint64
+	due         []completion
+	nextAbort   time.Time
+	nextExpiry  time.Time
+	writes      map[shard.WriteID][]completion // completions that are being written
+	lastWrite   shard.WriteID
+	doneCommits uint64
+	doneAborts  uint64
+	timedOut    uint64
 }
 
 // completion schedules the final record of a transaction whose markers are all written.

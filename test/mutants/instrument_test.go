@@ -83,7 +83,8 @@ func TestFlakyFailureIsNotAKill(t *testing.T) {
 		{"exit 0", true, false}, {"exit 1", false, false}, {"echo '--- FAIL: TestX'; exit 1", true, true},
 		{"test -e ran || { touch ran; exit 1; }", true, false},
 	} {
-		f := &testFile{path: tmp + "/x_test.go", binary: fmt.Sprint(tmp, "/", i), reached: map[string]bool{s.key(): c.reached}}
+		f := &testFile{path: tmp + "/x_test.go", binary: fmt.Sprint(tmp, "/", i),
+			reached: map[string]bool{s.key(): c.reached}}
 		f.wall = 1 << 40 // no timeout on a busy machine
 		if err := os.WriteFile(f.binary, []byte("#!/bin/sh\n"+c.script), 0o755); err != nil {
 			t.Fatal(err)

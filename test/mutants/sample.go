@@ -49,7 +49,8 @@ func runSample(tmp string) error {
 		*seed = uint64(time.Now().Unix())
 	}
 	fmt.Printf("sampling %d of %d mutants with -seed %d\n", min(*sample, len(sites)), len(sites), *seed)
-	drawn := slices.DeleteFunc(draw(sites, *sample, *seed), func(s site) bool { return !filter.MatchString(s.String()) })
+	drawn := draw(sites, *sample, *seed)
+	drawn = slices.DeleteFunc(drawn, func(s site) bool { return !filter.MatchString(s.String()) })
 	r := &runner{tmp: tmp, overlay: overlay, prepared: map[suite][]*testFile{}}
 	killed, total := map[string]int{}, map[string]int{}
 	for _, s := range drawn {
@@ -122,7 +123,8 @@ func instrumentPackages(dirs []string, files map[string][]byte) (sites []site, _
 		exports[p.ImportPath], sources[p.Dir] = p.Export, p.GoFiles
 	}
 	fset := token.NewFileSet()
-	imports := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
+	open := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
+	imports := importer.ForCompiler(fset, "gc", open)
 	for _, dir := range dirs {
 		absolute, err := filepath.Abs(dir)
 		if err != nil {

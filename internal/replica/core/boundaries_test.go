@@ -10,12 +10,14 @@ import (
 func TestPreferredReadReplicaIsTheMostCaughtUpInTheRack(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
-	s.BecomeLeader(LeaderAndISR{Leader: 1, Replicas: []int32{1, 2, 3, 4, 5, 6, 7, 8}, ISR: []int32{1, 2, 3, 4, 5, 7, 8}},
+	s.BecomeLeader(LeaderAndISR{Leader: 1, Replicas: []int32{1, 2, 3, 4, 5, 6, 7, 8},
+		ISR: []int32{1, 2, 3, 4, 5, 7, 8}},
 		20, time.Time{})
 	racks := map[int32]string{1: "leader", 2: "a", 3: "a", 4: "a", 5: "fenced", 6: "behind", 7: "leader", 8: "silent"}
 	brokers := func(id int32) (BrokerStatus, bool) { return BrokerStatus{Rack: racks[id], Fenced: id == 5}, true }
 	for id, log := range map[int32][2]int64{2: {0, 15}, 3: {5, 20}, 4: {5, 20}, 5: {0, 20}, 6: {0, 20}, 7: {0, 20}} {
-		_ = s.UpdateFollower(FollowerFetch{ReplicaID: id, LogStart: log[0], FetchOffset: log[1], LeaderEnd: 20}, brokers)
+		_ = s.UpdateFollower(FollowerFetch{ReplicaID: id, LogStart: log[0], FetchOffset: log[1], LeaderEnd: 20},
+			brokers)
 	}
 	for _, c := range []struct {
 		rack   string
@@ -50,7 +52,8 @@ func TestListOffsetsAcrossTiers(t *testing.T) {
 		}
 		got := ""
 		for _, at := range []int64{EarliestLocalTimestamp, LatestTieredTimestamp, EarliestPendingUploadTimestamp} {
-			found, _ := role.ListOffset(OffsetQuery{Timestamp: at, ReplicaID: ConsumerID, CurrentLeaderEpoch: NoEpoch}, src)
+			found, _ := role.ListOffset(OffsetQuery{Timestamp: at, ReplicaID: ConsumerID, CurrentLeaderEpoch: NoEpoch},
+				src)
 			got += fmt.Sprintf("%d@%d ", found.Offset, found.Epoch)
 		}
 		if got != c.want {
