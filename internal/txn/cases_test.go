@@ -528,7 +528,7 @@ func TestLateDecision(t *testing.T) {
 	r.want("record", r.newest(), "CompleteCommit (4000,1)")
 }
 
-// After a fenced marker, the shard writes nothing more for the transaction.
+// While a marker is not acknowledged, the transaction stays prepared, and the next coordinator resumes it.
 func TestRejectedMarker(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
