@@ -208,3 +208,63 @@ func TestThrottledResponseProvesNothing(t *testing.T) {
 		v.want("last fetched epochs", epochs, "[-1 5 5 -1]")
 	})
 }
+
+// A request names each topic once, with all its partitions.
+func TestRequestsGroupPartitionsByTopic(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		v.scriptedCluster.commits[0], v.scriptedCluster.commits[1] = scriptedCommit{10, 5, ""},
+			scriptedCommit{10, 5, ""}
+		v.assign(nil, tp0, tp1)
+		v.idle(time.Second)
+		_, err := v.EndOffsets(v.within(time.Second), tp0, tp1)
+		v.ok(err)
+		epochs, _ := sent[*kmsg.OffsetForLeaderEpochRequest](v)
+		offsets, _ := sent[*kmsg.ListOffsetsRequest](v)
+		v.want("partitions", []int{len(epochs[0].Topics[0].Partitions), len(offsets[0].Topics[0].Partitions)}, "[2 2]")
+	})
+}
+
+// A reset that happens while Poll runs a callback is reported before any record from the new position.
+func TestResetIsReportedBeforeItsRecords(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		var reported []Cause
+		v.assign(func(o *Options) {
+			o.OnReset = func(ev ResetEvent) {
+				if reported = append(reported, ev.Cause); len(reported) == 1 {
+					v.ok(v.Seek(tp0, Position{Offset: 5}))
+					v.idle(time.Second)
+				}
+			}
+		}, tp0)
+		v.want("record", v.take(1), "[0:5]")
+		v.want("reported", reported, "[no-committed-offset seek]")
+		v.ok(v.Close(context.Background()))
+		_, err := v.Poll(v.within(0))
+		wantIs(t, err, ErrClosed)
+	})
+}
+
+// SeekToNearest ends the wait of a reset by duration that has found no record.
+func TestSeekToNearestEndsAWaitingReset(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		v.scriptedCluster.commits[0] = scriptedCommit{11, -1, ""}
+		v.assign(func(o *Options) { o.Reset = ResetByDuration(0) }, tp0)
+		v.idle(time.Second)
+		v.ok(v.SeekToNearest(tp0))
+		v.want("position", v.position(tp0), "10@5")
+	})
+}
+
+// An undecodable batch ends the records of its own partition only.
+func TestUndecodableBatchDoesNotEndTheFetch(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		edit(v, func(_ *kmsg.FetchRequest, r *kmsg.FetchResponse) {
+			if b := r.Topics[0].Partitions[0].RecordBatches; len(b) > 0 {
+				b[len(b)-1] = 0x7e
+			}
+		})
+		v.startAt(func(o *Options) { o.SkipCRCs = true }, 8, 8)
+		v.idle(ms)
+		v.want("records", v.take(9), "[0:8 1:8 1:9]")
+	})
+}

@@ -53,7 +53,6 @@ func (c *Consumer) drop(p *partition) {
 	c.discard(p)
 	p.invalidFlag().Store(true)
 	p.m.generation++
-	p.m.cancelRequest()
 }
 
 // fetcher fetches from one broker, with one request in flight.

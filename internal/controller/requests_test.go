@@ -174,6 +174,8 @@ func TestQuickRestartNeedsTheSameDirectories(t *testing.T) {
 	moved := registration(1, 2)
 	moved.LogDirs = [][16]byte{dirOf(9)}
 	k.want("other directories", codeOf(k.c.RegisterBroker(k.at(), moved)), "DUPLICATE_BROKER_REGISTRATION")
+	moved.LogDirs = nil
+	k.want("fewer directories", codeOf(k.c.RegisterBroker(k.at(), moved)), "DUPLICATE_BROKER_REGISTRATION")
 	k.want("the same", codeOf(k.c.RegisterBroker(k.at(), registration(1, 2))), "ok")
 }
 
@@ -206,4 +208,43 @@ func TestTokenLifetimes(t *testing.T) {
 		k.must(create(k))
 	}
 	k.want("expired", k.pass(5*time.Second, 1, 2, 3), "map[RemoveDelegationTokenRecord:1002]")
+}
+
+func TestRegistrationStoresTheListeners(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	k.want("endpoints", k.c.RegisterBroker(k.at(), registration(1, 1)).Records[0].(*metadata.RegisterBrokerRecord).
+		EndPoints, fmt.Sprint([]metadata.Endpoint{{Name: "PLAINTEXT", Host: "b", Port: 9092}}))
+}
+
+// The followers of one leader's partitions vary, so that its failure spreads the load over the cluster.
+func TestPlacementVariesTheFollowers(t *testing.T) {
+	t.Parallel()
+	k := clusterAt(t, metadata.LevelLatest)
+	pairs := map[string]bool{}
+	for _, rec := range k.create(createRequest("t", 90, 2)).Records {
+		if p, ok := rec.(*metadata.PartitionRecord); ok {
+			pairs[fmt.Sprint(p.Replicas)] = true
+		}
+	}
+	k.want("pairs of leader and follower", len(pairs), "6")
+}
+
+// Only a node that is also a broker needs memory for open replicas.
+func TestDedicatedControllerIsNotChargedForReplicas(t *testing.T) {
+	t.Parallel()
+	k := clusterAt(t, metadata.LevelLatest)
+	k.c.opt.MemoryLimit = 4 * 10 * logBytes
+	k.want("combined", codeOf(k.create(createRequest("t", 10, 3))), "POLICY_VIOLATION")
+	k.c.opt.Static = newCluster(t, "process.roles=controller", "listeners=CONTROLLER://:9093",
+		"controller.listener.names=CONTROLLER", "controller.quorum.voters=1@localhost:9093").c.opt.Static
+	k.want("dedicated", codeOf(k.create(createRequest("t", 10, 3))), "ok")
+}
+
+func TestQuotaEntityNamedTwiceIsRejected(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	entry := kmsg.AlterClientQuotasRequestEntry{Entity: []kmsg.AlterClientQuotasRequestEntryEntity{{Type: "user"}}}
+	req := &kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{entry, entry}}
+	k.want("result", codeOf(k.c.AlterClientQuotas(k.at(), req)), "INVALID_REQUEST")
 }

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -107,5 +108,20 @@ func TestRegularExpressionsResolveInTheBackground(t *testing.T) {
 		synctest.Wait()
 		reply, err := r.ConsumerGroupHeartbeat(t.Context(), group.RequestContext{}, req)
 		expect(t, "1 <nil>", len(reply.Assignment), err)
+	})
+}
+
+// A shard that reloads within one leader epoch gives back the memory of its previous state.
+func TestReloadReleasesMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory, p := &shard.Memory{Max: 1 << 20}, newMemoryPartition()
+		r := New(Options{Config: group.Config{Memory: memory}, Logger: slog.New(slog.DiscardHandler)})
+		r.SetPartitions(1)
+		r.Elected(0, 0, p)
+		_, _ = waitActive(t, r).OffsetCommit(t.Context(), commitOf("g", 0, 1, 0))
+		p.stranger(t, 1)
+		_, _ = r.OffsetCommit(t.Context(), commitOf("g", 0, 2, 0))
+		waitActive(t, r).Close()
+		expect(t, "2 0", r.Activity().Loads, memory.Bytes())
 	})
 }

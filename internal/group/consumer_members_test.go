@@ -171,3 +171,23 @@ func TestEqualDeadlinesFireInOrder(t *testing.T) {
 		}
 	}
 }
+
+// A topic that is unsubscribed during a revocation is revoked too, without waiting for the first revocation.
+func TestUnsubscribingExtendsARevocation(t *testing.T) {
+	t.Parallel()
+	r := newRig(Config{})
+	r.steps(t, "topics T:1 U:1 V:1", "hb a names=T,U,V", "hb a epoch=2 names=T,U")
+	if got := r.steps(t, "hb a epoch=2 names=T"); partitionWords(got.Assignment) != "T:0@2" ||
+		!strings.Contains(r.out.String(), "revoking U:0@2;V:0@2") {
+		t.Error(r.out.String())
+	}
+}
+
+// A deleted group gives back all its memory.
+func TestDeletedConsumerGroupIsDropped(t *testing.T) {
+	t.Parallel()
+	r := newRig(Config{})
+	if r.steps(t, "topics T:1", "hb a names=T", "hb a epoch=-1", "delete x"); r.config.Memory.Bytes() != 0 {
+		t.Errorf("%d bytes are held", r.config.Memory.Bytes())
+	}
+}

@@ -167,3 +167,13 @@ func TestLoadedShardResumesAndExpires(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+// Kafka stores a transaction's partitions in hash order. All of them are part of the transaction after a load.
+func TestUnsortedPartitionsLoad(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	r.put("a", Metadata{ProducerID: 1, State: Ongoing,
+		Partitions: []kafka.TopicPartition{tp("u0"), tp("t1"), tp("t0")}})
+	r.load()
+	r.want("verified", r.verify("a", 1, 0, "t0", "t1", "u0"), "0 0 0")
+}
