@@ -10,6 +10,7 @@
 //   - Data between the log start offset and the recovery point is durable.
 //   - A leader epoch is checkpointed before its first batch is written.
 //   - Checkpoints lowered by a truncation are durable before the next append.
+//   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
 //   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
 //
 // # Lock order
@@ -105,10 +106,11 @@ type Log struct {
 	config atomic.Pointer[Config]
 	cur    atomic.Pointer[View]
 
-	recoveryPoint  atomic.Int64 // lower offsets are flushed; written under mu
-	cleanedTo      atomic.Int64 // the cleaner's checkpoint, -1 none
-	cleaningPaused atomic.Bool
-	retiring       atomic.Bool // segment deletion is not yet durable; keep checkpointing logStart
+	recoveryPoint   atomic.Int64 // lower offsets are flushed; written under mu
+	cleanedTo       atomic.Int64 // the cleaner's checkpoint, -1 none
+	cleaningPaused  atomic.Bool
+	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
+	retiring        atomic.Bool                  // segment deletion is not yet durable; keep checkpointing logStart
 
 	broken atomic.Pointer[error] // copy of failed for lock-free readers
 
@@ -127,9 +129,12 @@ type Log struct {
 	logStart, leo, hw int64
 	remote            bool  // the directory has remoteMarker, or remotePresumed is set
 	remotePresumed    bool  // see View.PresumesRemote
+	epochsUnverified  bool  // see View.EpochsVerified
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
 	epochsStale       bool // epochs differs from the checkpoint file
+	removal           Removal
+	removalSaved      bool // the file removalName holds removal
 	producers         producer.Table
 	guards            map[int64]*guard // pending transaction verifications, by producer ID
 	producerCount     atomic.Int32     // size of producers, for lock-free readers
@@ -233,8 +238,8 @@ func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active, remote: l.remote, presumed: l.remotePresumed,
-		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base,
+		active: l.active, remote: l.remote, presumed: l.remotePresumed, unverified: l.epochsUnverified,
+		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base, Removal: l.removal,
 	}
 	if l.heldFrom >= 0 {
 		v.AckEnd = min(l.heldFrom, l.leo)
@@ -271,6 +276,10 @@ func (l *Log) setHighWatermark(hw int64) {
 	l.hw, l.hwPeak = hw, max(l.hwPeak, hw)
 	l.producers.Replicated(hw)
 }
+
+// LoadedHighWatermark returns the checkpointed high watermark with which the log was opened, or -1. It exceeds the
+// recovered log end offset if a crash lost committed records.
+func (l *Log) LoadedHighWatermark() int64 { return l.o.HighWatermark }
 
 // BecomeLeader starts leader epoch e at the log end offset and returns the epoch's start offset. The checkpoint is
 // synced lazily, before the epoch's first batch, so that a mass failover does not cost one sync per partition.

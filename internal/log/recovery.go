@@ -53,6 +53,10 @@ func Open(o Options) (*Log, error) {
 		}
 		return nil, &StorageError{Dir: filepath.Dir(o.Dir), Op: "open " + filepath.Base(o.Dir), Err: err, Offline: true}
 	}
+	if !l.removalSaved && l.removal.End > l.leo { // assumed from a checkpoint that is out of range
+		l.removal = newRemoval(l.leo)
+		l.publish()
+	}
 	return l, nil
 }
 
@@ -85,6 +89,9 @@ func (d *loader) load() error {
 	if err := d.prepareDir(); err != nil {
 		return err
 	}
+	if err := d.l.readRemoval(); err != nil {
+		return err
+	}
 	bases, err := d.files()
 	if err != nil {
 		return err
@@ -104,6 +111,9 @@ func (d *loader) load() error {
 		return err
 	}
 	if err := d.decideBounds(); err != nil {
+		return err
+	}
+	if err := d.recoverDeletedProducers(); err != nil {
 		return err
 	}
 	if err := d.install(); err != nil {
@@ -589,6 +599,7 @@ func (d *loader) decideBounds() error {
 			Cause: "log end offset is below the checkpointed log start offset",
 		})
 		d.segs, d.states, d.producersDone = nil, nil, false
+		l.producers = producer.Table{} // the scan ended early, so it may have missed a marker
 		l.epochs, l.epochsStale = epoch.Cache{}, true
 	}
 	if len(d.segs) == 0 {
@@ -607,7 +618,7 @@ func (d *loader) decideBounds() error {
 		l.remote, l.remotePresumed = true, true
 	}
 	if l.logStart = l.loadStart; l.remote {
-		l.logStart = max(l.o.LogStart, 0)
+		l.logStart, l.epochsUnverified = max(l.o.LogStart, 0), true
 	}
 	l.hw = min(max(l.o.HighWatermark, l.loadStart), l.leo)
 	l.hwPeak = l.hw

@@ -28,17 +28,20 @@ type View struct {
 	Epochs epoch.Cache
 	// Size is the log's size in bytes, indexes not counted.
 	Size int64
+	// Removal describes the tombstones and markers that compaction has removed.
+	Removal Removal
 
 	dir    string // for error messages; readers cannot use log.o.Dir, which a rename changes
 	log    *Log
 	list   *segmentList
 	active segmentState
 	// firstBase is the first segment's base offset. It is also set for a closed log, whose view has no segments.
-	firstBase int64
-	closed    bool
-	remote    bool
-	presumed  bool
-	refs      atomic.Int64
+	firstBase  int64
+	closed     bool
+	remote     bool
+	presumed   bool
+	unverified bool
+	refs       atomic.Int64
 }
 
 // acquire adds a reference. It returns false if the view was replaced and fully released, and the caller must reload.
