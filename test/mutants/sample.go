@@ -51,6 +51,9 @@ func runSample(tmp string) error {
 	fmt.Printf("sampling %d of %d mutants with -seed %d\n", min(*sample, len(sites)), len(sites), *seed)
 	drawn := draw(sites, *sample, *seed)
 	drawn = slices.DeleteFunc(drawn, func(s site) bool { return !filter.MatchString(s.String()) })
+	if len(drawn) == 0 {
+		return fmt.Errorf("no mutant of the sample matches %q", *match)
+	}
 	r := &runner{tmp: tmp, overlay: overlay, prepared: map[suite][]*testFile{}}
 	killed, total := map[string]int{}, map[string]int{}
 	for _, s := range drawn {
