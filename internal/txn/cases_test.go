@@ -552,14 +552,13 @@ func TestLateDecision(t *testing.T) {
 	r.want("record", r.newest(), "CompleteCommit (4000,1)")
 }
 
-// After a fenced marker, the shard writes nothing more for the transaction.
+// While a marker is not acknowledged, the transaction stays prepared, and the next coordinator resumes it.
 func TestRejectedMarker(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
 	r.add("tx", 4000, 0, Version2, "p0", "p1")
 	r.end("tx", 4000, 0, Version2, true)
-	r.s.MarkersRejected(r.markers[0])
 	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("p1")})
 	r.at(second)
 	r.want("record", r.newest(), "PrepareCommit (4000,1) p0 p1")
@@ -589,7 +588,6 @@ func TestMarkersOfThePreviousTransactionAreDropped(t *testing.T) {
 	r.want("next", r.add("tx", 4000, 0, Version0, "p0"), "0")
 	r.want("end", r.end("tx", 4000, 0, Version0, true), "0")
 	r.s.MarkersWritten(r.now, before, p0)
-	r.s.MarkersRejected(before)
 	r.tick()
 	r.want("after word of the one before", r.newest(), "PrepareCommit (4000,0) p0")
 	r.mark()
