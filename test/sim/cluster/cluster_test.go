@@ -29,8 +29,6 @@ const (
 	resultPrefix = "\nresult: "
 	// replayEnv is set by test/sim/replay.
 	replayEnv = "STELE_SIM_REPLAY"
-	// seedTimeout ends a seed in which virtual time has stopped. A seed takes a few seconds.
-	seedTimeout = 5 * time.Minute
 )
 
 type result struct {
@@ -57,7 +55,7 @@ func TestClusterSim(t *testing.T) {
 	for i := range n {
 		t.Run(fmt.Sprint(first+i), func(t *testing.T) {
 			t.Parallel()
-			trace, r := runSeed(first + i)
+			trace, r := runSeed(t, first+i)
 			if r.Failure != "" {
 				t.Fatalf("%s\ntrace: %s\nreplay: SEED=%d SEEDS=1 go run ./test/sim/replay -run TestClusterSim", r.Failure,
 					save(t, fmt.Sprint(first+i), trace), first+i)
@@ -68,7 +66,7 @@ func TestClusterSim(t *testing.T) {
 			if i >= number("REPLAYS", 0) {
 				return
 			}
-			if again, _ := runSeed(first + i); !bytes.Equal(trace, again) {
+			if again, _ := runSeed(t, first+i); !bytes.Equal(trace, again) {
 				t.Fatalf("two runs differ: compare %s and %s", save(t, fmt.Sprint(first+i), trace),
 					save(t, fmt.Sprint(first+i, "-again"), again))
 			}
@@ -78,9 +76,11 @@ func TestClusterSim(t *testing.T) {
 }
 
 // runSeed runs a seed in a new process, so that neither its memory layout nor a panic depends on other seeds.
-func runSeed(seed int) (trace []byte, r result) {
-	cmd := exec.Command(os.Args[0], "-test.run=^TestClusterSim$",
-		fmt.Sprint("-test.timeout=", seedTimeout))
+func runSeed(t *testing.T, seed int) (trace []byte, r result) {
+	cmd := exec.Command(os.Args[0], "-test.run=^TestClusterSim$")
+	if deadline, ok := t.Deadline(); ok { // a worker that hangs prints its stacks before this process ends
+		cmd.Args = append(cmd.Args, fmt.Sprint("-test.timeout=", time.Until(deadline)*9/10))
+	}
 	cmd.Env = append(os.Environ(), "GOGC=400") // most allocations are short-lived
 	if os.Getenv(replayEnv) != "" {
 		cmd.Env = []string{"GOMAXPROCS=1", "GOGC=off", "GODEBUG=asyncpreemptoff=1,memprofilerate=0"}
