@@ -51,6 +51,8 @@ func permitsEvent(r *network.Request, e *ledger.Event) bool {
 		return false
 	case e.Reason == ledger.RemoteStoreFailed, e.Reason == ledger.RemoteObjectDamaged: // see describeTier
 		return false
+	case e.Kind == ledger.Disk: // the cause can have a path, which DescribeLogDirs does not reveal to this client
+		return false
 	case e.Kind == ledger.ConfigChange:
 		op = security.DescribeConfigs
 	}

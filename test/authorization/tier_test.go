@@ -72,3 +72,21 @@ func TestEventsWithErrorsOfTheStoreNeedDescribeOnTheCluster(t *testing.T) {
 	}
 	testutil.Contains(t, c.events("admin"), "private-bucket")
 }
+
+func TestEventsWithFilePathsNeedDescribeOnTheCluster(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	c.allow("alice", onTopic(read), "*")
+	for _, reason := range []ledger.Reason{
+		ledger.SegmentDamaged, ledger.SegmentRepaired, ledger.SegmentUnrepaired, ledger.LogLost, ledger.LogUncleanable,
+		ledger.AppendRolledBack,
+	} {
+		ledger.Record(c.node.Ledger().Logger(slog.New(slog.DiscardHandler)), ledger.Entry{
+			Topic: "open", Reason: reason, Cause: "/private-directory/open-0/0.log", Info: ledger.DiskInfo{},
+		})
+	}
+	if strings.Contains(c.events("alice"), "private-directory") {
+		t.Error("the events reveal the log directory")
+	}
+	testutil.Contains(t, c.events("admin"), "private-directory")
+}
