@@ -64,10 +64,10 @@ object is deleted.
 			}{topic.Name, partition, from, to, dryRun}, t); err != nil {
 				return err
 			}
-			if from == to {
-				e.printLine("the end of the remote log is readable: nothing was changed")
-			} else if dryRun {
+			if dryRun {
 				e.printLine("dry run: nothing was changed")
+			} else if from == to {
+				e.printLine("the end of the remote log is readable: no records were given up")
 			}
 			return nil
 		},

@@ -51,19 +51,20 @@ func (b Bucket) CheckUnused(ctx context.Context, p kafka.TopicIDPartition, offse
 }
 
 // Repair makes a remote log whose manifest or last objects are missing or corrupt usable for a new leader. It returns
-// the offsets [from, to) that it gave up, which are not reused; the range is empty if nothing needed repair. It deletes
+// the offsets [from, to) that it gave up, which are not reused; the range is empty if no records are lost. It deletes
 // nothing, and exempts the existing objects from the orphan check. With dryRun it writes nothing.
 func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, dryRun bool) (from, to int64, err error) {
 	key := b.Key(p, manifestName)
 	var lost offsetRange
 	m, version, err := b.Manifest(ctx, p)
+	corrupt := errors.Is(err, ErrCorrupt) // blocks a new leader even if the partition has no segment objects
 	if err == nil {
 		m = m.next()
 		lost, err = b.dropDamagedEnd(ctx, p, m)
 	} else if damaged(err) {
 		m, lost, version, err = b.replaceManifest(ctx, p, err)
 	}
-	if err != nil || lost.empty() || dryRun {
+	if err != nil || lost.empty() && !corrupt || dryRun {
 		return lost.from, lost.to, err
 	}
 	m.KeepBelowEpoch = m.Owner.LeaderEpoch + 1
