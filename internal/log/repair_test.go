@@ -248,3 +248,23 @@ func TestARepairFromADifferentlyCompactedPeerRestoresNoDeletedKey(t *testing.T) 
 		}
 	}
 }
+
+func TestATruncationDoesNotTrustDamagedHeaders(t *testing.T) {
+	t.Parallel()
+	c := DefaultConfig()              // the index has no entry for these batches
+	for _, pos := range []int{7, 8} { // base offset, length
+		x := newTester(t, c).open()
+		for range 4 {
+			x.append(batch(3, 4, ts0))
+		}
+		x.commit().flip(0, replicaBatch+pos, 0x40)
+		x.scrub()
+		err := x.log.TruncateTo(9, "test")
+		if x.count(EventOffline) > 0 {
+			t.Errorf("byte %d: the directory went offline: %v", pos, err)
+		}
+		if size := len(x.file(logName(0))); x.leo() != int64(size/replicaBatch*3) {
+			t.Errorf("byte %d: end offset %d, but only %d batches are left", pos, x.leo(), size/replicaBatch)
+		}
+	}
+}

@@ -36,6 +36,9 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 	}
 	from, bytes := l.leo, l.sealedSize+l.active.size
 	if err := l.truncateAt(offset); err != nil {
+		if errors.Is(err, errTorn) { // a damaged batch is not a failure of the directory
+			return l.corrupt(offset, err)
+		}
 		return l.offlineUnlessTyped("truncate", err)
 	}
 	l.event(Event{
@@ -60,9 +63,6 @@ func (l *Log) offlineUnlessTyped(op string, err error) error {
 func (l *Log) truncateAt(offset int64) error {
 	i := l.list.find(offset)
 	seg := l.list.segs[i]
-	if seg.damage.Swap(nil) != nil {
-		defer l.Suspect(seg.base) // the damaged positions may be reused
-	}
 	st := l.active
 	if i < len(l.list.segs)-1 {
 		var err error
@@ -89,6 +89,9 @@ func (l *Log) truncateAt(offset int64) error {
 			return l.diskError("truncate", err)
 		}
 	}
+	if seg.damage.Swap(nil) != nil {
+		defer l.Suspect(seg.base) // the damaged positions may be reused
+	}
 	l.truncations++
 	if err := l.retireSegments(l.list.segs[i+1:], true); err != nil {
 		return err
@@ -110,9 +113,15 @@ func findTruncationPoint(seg *segment, st *segmentState, offset int64) (pos, end
 	if offset >= st.end {
 		return st.size, st.end, nil
 	}
+	// The headers of damaged batches may have wrong offsets and lengths.
+	floor, damaged := seg.unreadableAround(offset)
+	if damaged != nil && damaged.from <= offset {
+		return damaged.pos, damaged.from, nil
+	}
 	if pos, err = st.offsets.Lookup(offset - seg.base); err != nil {
 		return 0, 0, err
 	}
+	pos = max(pos, floor)
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
 	for {
