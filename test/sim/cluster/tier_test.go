@@ -85,7 +85,7 @@ func (r *remoteTier) setFault(host int, f *storeFault, d time.Duration) {
 // without access to the store. Sometimes it fails in turn, so that the first history returns.
 func (r *remoteTier) electStaleReplicas() {
 	w, c := r.w, r.w.newClient("stale", 71)
-	for c.step(w.load, 25*time.Second) {
+	for c.step(w.load, 10*time.Second) {
 		replicas, leader := w.replicasOf("events", int32(c.rng.IntN(2)))
 		stale := w.hosts[replicas[c.rng.IntN(len(replicas))]-1]
 		l := stale.now()
@@ -102,8 +102,8 @@ func (r *remoteTier) electStaleReplicas() {
 		}
 		w.lines.logf("node %d is to be the only replica of a partition of events", stale.id)
 		fault := &storeFault{kind: storeRejects, percent: 100 * min(1, c.rng.IntN(3))}
-		r.during(45*time.Second, func() {
-			r.setFault(stale.id, fault, 40*time.Second)
+		r.during(60*time.Second, func() {
+			r.setFault(stale.id, fault, 55*time.Second)
 			l.lagging.Store(0)
 			for _, other := range others {
 				other.loseReplicas("events")

@@ -530,7 +530,7 @@ func (w *world) startClients() {
 	}
 	if w.tiering {
 		w.running.Go(w.remote.readRandomly)
-		if w.seed%4 == 2 { // not lossless
+		if !w.lossless {
 			w.running.Go(w.remote.electStaleReplicas)
 		}
 	}
