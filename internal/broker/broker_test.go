@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -284,6 +285,24 @@ func TestSnapshotReplacesTheImage(t *testing.T) {
 	} {
 		if err := builder.restore(broken, 5, 1); err == nil {
 			t.Errorf("a snapshot %s was adopted", name)
+		}
+	}
+}
+
+func TestKRaftVersionIsReadFromTheLogAndFromSnapshots(t *testing.T) {
+	t.Parallel()
+	finalized := record.NewControlBatch(1, record.ControlRecord{
+		Type: record.KRaftVersion, Value: metadata.AppendControl(nil, &metadata.KRaftVersion{KRaftVersion: 1}),
+	})
+	for name, read := range map[string]func(*imageBuilder) error{
+		"log": func(b *imageBuilder) error { return b.apply([]record.Batch{finalized}, 1) },
+		"snapshot": func(b *imageBuilder) error {
+			return b.restore(slices.Concat([]byte(finalized), snapshotOf(t, version())), 5, 1)
+		},
+	} {
+		b := &Broker{builder: newImageBuilder(nil, nil)}
+		if err := read(b.builder); err != nil || b.KRaftVersion() != 1 {
+			t.Errorf("%s: kraft.version is %d, want 1: %v", name, b.KRaftVersion(), err)
 		}
 	}
 }

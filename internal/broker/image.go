@@ -28,6 +28,8 @@ type imageBuilder struct {
 	registered func(*metadata.Image) bool
 	// followed is the latest image during catch-up, before the first one is published.
 	followed atomic.Pointer[metadata.Image]
+	// kraftVersion is the level in the latest KRaftVersion control record, which is not part of the image.
+	kraftVersion atomic.Int32
 }
 
 func newImageBuilder(
@@ -50,7 +52,8 @@ func (b *imageBuilder) apply(batches []record.Batch, highWatermark int64) error 
 	}
 	for _, batch := range batches {
 		if batch.IsControl() {
-			continue // control batches only advance the offset
+			b.readKRaftVersion(batch)
+			continue
 		}
 		if err := replay(delta, batch); err != nil {
 			return err
@@ -84,6 +87,25 @@ func (b *imageBuilder) begin(highWatermark int64) error {
 	b.begun = true
 	return b.publish(b.image, nil)
 }
+
+// readKRaftVersion stores the kraft.version that a control batch finalizes. Unreadable records are skipped, because the
+// broker does not need them to run.
+func (b *imageBuilder) readKRaftVersion(batch record.Batch) {
+	for rec, err := range batch.Records(record.Limits{MaxDecompressed: snapshotLimit}) {
+		if err != nil {
+			return
+		}
+		if kind, err := record.ParseControlKey(rec.Key); err != nil || kind != record.KRaftVersion {
+			continue
+		}
+		if decoded, err := metadata.DecodeControl(metadata.ControlKRaftVersion, rec.Value); err == nil {
+			b.kraftVersion.Store(int32(decoded.(*metadata.KRaftVersion).KRaftVersion))
+		}
+	}
+}
+
+// KRaftVersion returns the kraft.version in the control records of the metadata log (KIP-853), or 0 if it has none.
+func (b *Broker) KRaftVersion() int16 { return int16(b.builder.kraftVersion.Load()) }
 
 func replay(delta *metadata.Delta, batch record.Batch) error {
 	for rec, err := range batch.Records(record.Limits{MaxDecompressed: snapshotLimit}) {
@@ -124,6 +146,7 @@ func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) er
 			}
 			continue
 		}
+		b.readKRaftVersion(batch)
 		for rec, err := range batch.Records(record.Limits{MaxDecompressed: snapshotLimit}) {
 			if err != nil {
 				return fmt.Errorf("metadata snapshot %d-%d: %w", endOffset, epoch, err)

@@ -54,7 +54,7 @@ func newClusterHealth(e *env) *cobra.Command {
 		Short: "Wait until all voters, brokers and replicas are in sync",
 		Long: `Wait until every voter follows the active controller, every registered broker is running, and
 every partition has a leader and a full ISR. The exit status is 1 if that takes longer than
---wait. Run it before you stop a node.`,
+--wait. Run it before you stop a node. Only topics that you may describe are checked.`,
 		Example: "  stele cluster health\n  stele cluster health --wait 10m --brokers 3",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -200,7 +200,7 @@ func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
 
 func newQuorumReset(e *env) *cobra.Command {
 	var o serveOptions
-	var dryRun bool
+	var options node.ResetOptions
 	cmd := &cobra.Command{
 		Use:   "reset",
 		Short: "Discard a stopped controller's metadata log and vote, and keep its replicas",
@@ -211,13 +211,13 @@ stele cluster voters add. The replaced files are archived in the metadata direct
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.withStopped(cmd, func(stopped *node.Stopped) error {
-				backup, err := stopped.Reset(dryRun)
+				backup, err := stopped.Reset(options)
 				switch {
 				case err != nil:
 					return err
 				case e.output == "json":
-					return e.json(map[string]any{"dryRun": dryRun, "backup": backup})
-				case dryRun:
+					return e.json(map[string]any{"dryRun": options.DryRun, "backup": backup})
+				case options.DryRun:
 					e.printLine("this controller can be reset; nothing was changed")
 				default:
 					e.printLine("this controller has no vote now; the replaced files are in %s", backup)
@@ -227,6 +227,7 @@ stele cluster voters add. The replaced files are archived in the metadata direct
 		},
 	}
 	o.nodeFlags(cmd)
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "check the node and change nothing")
+	cmd.Flags().BoolVar(&options.Force, "force", false, "confirm the reset of a quorum's only voter")
+	cmd.Flags().BoolVar(&options.DryRun, "dry-run", false, "check the node and change nothing")
 	return cmd
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -13,6 +14,7 @@ import (
 func newTierRepair(e *env) *cobra.Command {
 	var store storeFlags
 	var partition int32
+	var topicID string
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "repair TOPIC --partition N",
@@ -38,11 +40,9 @@ object is deleted.
 			if err != nil {
 				return err
 			}
-			var topic tier.TopicDefinition
-			for _, d := range definitions {
-				if d.Name == args[0] {
-					topic = d // the newest one
-				}
+			topic, err := topicToRepair(definitions, args[0], topicID)
+			if err != nil {
+				return err
 			}
 			if partition < 0 || partition >= topic.Partitions {
 				return fmt.Errorf("the store has no partition %s-%d; `stele tier verify` lists them", args[0],
@@ -74,6 +74,27 @@ object is deleted.
 	}
 	store.register(cmd)
 	cmd.Flags().Int32Var(&partition, "partition", 0, "the partition to repair")
+	cmd.Flags().StringVar(&topicID, "topic-id", "", "the topic's `id`, if the store has several topics with its name")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the offsets that would be given up, and change nothing")
 	return cmd
+}
+
+// topicToRepair returns the topic with this name, and with this ID unless that is empty. It rejects an ambiguous name,
+// because a restore does not always choose the newest topic.
+func topicToRepair(definitions []tier.TopicDefinition, name, id string) (topic tier.TopicDefinition, err error) {
+	var ids []string
+	for _, d := range definitions {
+		if d.Name == name && (id == "" || d.ID.String() == id) {
+			topic, ids = d, append(ids, d.ID.String())
+		}
+	}
+	switch {
+	case len(ids) > 1:
+		err = usagef("the store has several topics named %s (%s): pass --topic-id with the id in the key of the "+
+			"damaged object", name, strings.Join(ids, ", "))
+	case len(ids) == 0 && id != "":
+		err = fmt.Errorf("the store has no topic %s with the id %s; `stele tier verify --output json` lists them",
+			name, id)
+	}
+	return topic, err
 }

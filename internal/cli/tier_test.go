@@ -369,3 +369,31 @@ func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
 		})
 	}
 }
+
+func TestRepairRejectsANameThatSeveralTopicsHave(t *testing.T) {
+	t.Parallel()
+	store := t.TempDir()
+	var n *tieredNode
+	var first string
+	for i := range 2 { // a cluster that lost its disks creates the topic again
+		n = startTiered(t, store)
+		n.expect(createOrders, 0)
+		n.send(n.client(), "a", "b", "c")
+		var manifests []string
+		harness.Eventually(t, time.Minute, 20*time.Millisecond, func() error {
+			if manifests, _ = filepath.Glob(filepath.Join(store, "tiered", "*", "0", "manifest")); len(manifests) <= i {
+				return errors.New("the topic has no manifest")
+			}
+			return nil
+		})
+		if i == 0 {
+			n.await("tier verify", 0, "orders 0 0-1")
+			n.Stop()
+			first = filepath.Base(filepath.Dir(filepath.Dir(manifests[0])))
+			n.must(os.WriteFile(manifests[0], []byte("corrupt"), 0o600))
+		}
+	}
+	n.await("tier repair orders --partition 0 --dry-run", 2, "--topic-id", first)
+	n.expect("tier repair orders --partition 0 --topic-id unknown", 1, "no topic orders with the id unknown")
+	n.expect("tier repair orders --partition 0 --topic-id="+first, 0, "orders 0 0-1")
+}

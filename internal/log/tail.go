@@ -20,6 +20,8 @@ type Tail struct {
 	LastEpoch int32
 	// HighWatermark is the checkpointed high watermark, at most EndOffset, or 0 if unknown.
 	HighWatermark int64
+	// CommittedEpoch is the leader epoch of the last record below HighWatermark, or 0 if unknown.
+	CommittedEpoch int32
 	// Uncommitted lists the leader epochs that have records, but none below HighWatermark. It is empty if the high
 	// watermark or the epochs are unknown.
 	Uncommitted []epoch.Entry
@@ -94,6 +96,9 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 		tail.LastEpoch = last
 	}
 	for _, e := range epochs.Entries() {
+		if e.StartOffset < tail.HighWatermark {
+			tail.CommittedEpoch = e.Epoch
+		}
 		if known && e.StartOffset >= highWatermark && e.StartOffset < tail.EndOffset {
 			tail.Uncommitted = append(tail.Uncommitted, e)
 		}

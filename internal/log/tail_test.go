@@ -57,8 +57,8 @@ func TestTailListsTheEpochsAboveTheHighWatermark(t *testing.T) {
 	tp := kafka.TopicPartition{Topic: "t"}
 	for checkpoint, want := range map[int64]Tail{
 		2: {HighWatermark: 2, Uncommitted: []epoch.Entry{{Epoch: 1, StartOffset: 2}, {Epoch: 2, StartOffset: 4}}},
-		3: {HighWatermark: 3, Uncommitted: []epoch.Entry{{Epoch: 2, StartOffset: 4}}},
-		9: {HighWatermark: 6},
+		3: {HighWatermark: 3, CommittedEpoch: 1, Uncommitted: []epoch.Entry{{Epoch: 2, StartOffset: 4}}},
+		9: {HighWatermark: 6, CommittedEpoch: 2},
 	} {
 		data := formatCheckpoint(map[kafka.TopicPartition]int64{tp: checkpoint})
 		if err := vfs.WriteFileAtomic(x.fs, "/data/"+HighWatermarkCheckpoint, data); err != nil {

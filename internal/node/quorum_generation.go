@@ -67,7 +67,7 @@ func (n *Node) checkGeneration(image *metadata.Image, delta *metadata.Delta) err
 }
 
 // saveMetadata stores the image of a broker that has no metadata log. It may be the newest copy that survives the loss
-// of the controllers.
+// of the controllers. It includes credentials.
 func (n *Node) saveMetadata() {
 	if n.broker == nil || n.host != nil || n.broker.Image().Offset() < 0 {
 		return
@@ -75,10 +75,11 @@ func (n *Node) saveMetadata() {
 	c, err := metadata.NewCopy(n.broker.Image())
 	var data []byte
 	if err == nil {
+		c.KRaftVersion = n.broker.KRaftVersion()
 		data, err = json.Marshal(c)
 	}
 	if err == nil {
-		err = vfs.WriteFileAtomic(n.fs, filepath.Join(n.plan.MetadataDir, savedMetadataName), data)
+		err = vfs.WritePrivateFileAtomic(n.fs, filepath.Join(n.plan.MetadataDir, savedMetadataName), data)
 	}
 	if err != nil {
 		n.logger.Warn("failed to save a copy of the metadata", "dir", n.plan.MetadataDir, "cause", err)

@@ -128,7 +128,7 @@ func (s *Stopped) reportReplicas(
 		r.Replicas = append(r.Replicas, rebuild.Replica{
 			Topic: tp.Topic, TopicID: topicID, Partition: tp.Partition, Directory: id, EndOffset: tail.EndOffset,
 			LastEpoch: tail.LastEpoch, HighWatermark: tail.HighWatermark, Uncommitted: tail.Uncommitted,
-			Remote: tail.Remote,
+			CommittedEpoch: tail.CommittedEpoch, Remote: tail.Remote,
 		})
 		progress(len(r.Replicas))
 	}
@@ -199,18 +199,30 @@ func (s *Stopped) Recover(o RecoverOptions) (plan *rebuild.Plan, backup string, 
 	return plan, backup, nil
 }
 
+// ResetOptions correspond to the flags of `stele quorum reset`.
+type ResetOptions struct {
+	// Force allows the reset of a quorum's only voter.
+	Force  bool
+	DryRun bool
+}
+
 // Reset discards this controller's metadata log and vote, and keeps its replicas. It returns the archive of the
 // replaced files, or "" for a dry run. It can be repeated like Recover.
-func (s *Stopped) Reset(dryRun bool) (backup string, err error) {
+func (s *Stopped) Reset(o ResetOptions) (backup string, err error) {
 	n := s.n
 	if err := s.checkController(); err != nil {
 		return "", err
 	}
 	epoch := quorum.StoredEpoch(n.fs, n.plan.MetadataDir)
-	if epoch > 0 && epoch == metadata.GenerationStart(epoch) && quorum.SoleVoter(n.fs, n.plan.MetadataDir) {
+	sole := quorum.SoleVoter(n.fs, n.plan.MetadataDir, n.id)
+	if sole && epoch > 0 && epoch == metadata.GenerationStart(epoch) {
 		return "", fmt.Errorf("node %d holds the recovered quorum: reset only the other controllers", n.id)
 	}
-	if dryRun {
+	if sole && !o.Force {
+		return "", fmt.Errorf("node %d is the only voter of its quorum, so it may have the only metadata log: "+
+			"pass --force to discard it", n.id)
+	}
+	if o.DryRun {
 		return "", nil
 	}
 	if backup, err = s.changeDirectoryID(kafka.NewUUID(rand.Reader)); err != nil {

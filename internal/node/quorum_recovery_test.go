@@ -2,6 +2,8 @@ package node
 
 import (
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -131,7 +133,7 @@ func TestInterruptedQuorumResetIsRepeatable(t *testing.T) {
 	t.Parallel()
 	o, disk, report := newOfflineNode(t)
 	run := func(s *Stopped) error {
-		_, err := s.Reset(false)
+		_, err := s.Reset(ResetOptions{Force: true})
 		return err
 	}
 	for i, crashed := range o.crashes(disk, run) {
@@ -154,7 +156,7 @@ func TestQuorumDryRunsChangeNothing(t *testing.T) {
 		if _, _, err := s.Recover(RecoverOptions{Reports: []rebuild.Report{report}, DryRun: true}); err != nil {
 			return err
 		}
-		_, err := s.Reset(true)
+		_, err := s.Reset(ResetOptions{Force: true, DryRun: true})
 		return err
 	})
 	o.report(watched)
@@ -162,5 +164,53 @@ func TestQuorumDryRunsChangeNothing(t *testing.T) {
 		if !strings.HasSuffix(op, log.LockName) {
 			t.Errorf("the disk was changed: %s", op)
 		}
+	}
+}
+
+func TestResetOfTheOnlyVoterNeedsForce(t *testing.T) {
+	t.Parallel()
+	o, disk, _ := newOfflineNode(t)
+	for _, state := range []string{"intact", "missing"} {
+		o.with(disk, func(s *Stopped) error {
+			if _, err := s.Reset(ResetOptions{}); err == nil || !strings.Contains(err.Error(), "--force") {
+				t.Errorf("with raft-state %s, the reset returned %v", state, err)
+			}
+			return nil
+		})
+		if o.report(disk).Metadata == nil {
+			t.Fatalf("with raft-state %s, the metadata is gone", state)
+		}
+		o.check(disk.RemoveAll("/data/__cluster_metadata-0/raft-state"))
+	}
+}
+
+func TestOnlyTheOwnerCanReadABrokersCopyOfTheMetadata(t *testing.T) {
+	t.Parallel()
+	start := func(dir string, settings ...string) *Node {
+		c, _, err := config.Parse(config.Sources{DataDir: dir, Set: append(settings,
+			"cluster.id=mine", "http.listen=", "log.dir.reserve.bytes=0", "ledger.topic.enable=false")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		n, err := Start(t.Context(), c, slog.New(slog.DiscardHandler), Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(n.Kill)
+		if err := n.Ready(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+	controller := start(t.TempDir(), "node.id=1", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0")
+	dir := t.TempDir()
+	start(dir, "node.id=2", "process.roles=broker", "listeners=PLAINTEXT://127.0.0.1:0",
+		"controller.quorum.bootstrap.servers="+controller.Addr("CONTROLLER").String()).Stop()
+	info, err := os.Stat(filepath.Join(dir, savedMetadataName))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if mode := info.Mode().Perm(); mode != 0o600 {
+		t.Errorf("the copy has mode %v", mode)
 	}
 }

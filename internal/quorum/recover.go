@@ -38,6 +38,17 @@ func StoredEpoch(fsys vfs.FS, metadataDir string) int32 {
 // ReadCopy returns the metadata at the end of a stopped node's log, which Stele or Kafka wrote, or nil if there is
 // none. It includes entries that are not known to be committed, because the lost voters may have committed them.
 func ReadCopy(fsys vfs.FS, metadataDir string) (*metadata.Copy, error) {
+	k, err := readStopped(fsys, metadataDir)
+	if k == nil {
+		return nil, err
+	}
+	c, err := metadata.NewCopy(k.Image)
+	c.Timestamp, c.KRaftVersion = k.Timestamp, k.KRaftVersion
+	return c, err
+}
+
+// readStopped reads the log of a stopped node to its end. It returns nil if the log has no metadata.
+func readStopped(fsys vfs.FS, metadataDir string) (*KafkaLog, error) {
 	dir := partitionDir(metadataDir)
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -65,9 +76,7 @@ func ReadCopy(fsys vfs.FS, metadataDir string) (*metadata.Copy, error) {
 	if k.Image.MetadataVersion() == 0 {
 		return nil, nil
 	}
-	c, err := metadata.NewCopy(k.Image)
-	c.Timestamp, c.KRaftVersion = k.Timestamp, k.KRaftVersion
-	return c, err
+	return &k.KafkaLog, nil
 }
 
 // Recover replaces the metadata log of a stopped controller with c, and makes it the only voter. self must have a new
@@ -92,11 +101,28 @@ func Reset(fsys vfs.FS, metadataDir string, self Identity) error {
 	return replaceState(fsys, metadataDir, state{self: self, term: term, membership: &pb.ConfState{}})
 }
 
-// SoleVoter reports whether the stored quorum state has this controller as its only voter. Later entries of the log
-// may have added others.
-func SoleVoter(fsys vfs.FS, metadataDir string) bool {
-	st, _ := storedState(fsys, metadataDir)
-	return len(st.voters) == 1 && st.voters[0].VoterDirectoryID == st.self.DirectoryID
+// SoleVoter reports whether a stopped controller is the only voter at the end of its log. If the voters are not
+// recorded, it reports whether the log has metadata in which no other controller is registered.
+func SoleVoter(fsys vfs.FS, metadataDir string, nodeID int32) bool {
+	k, _ := readStopped(fsys, metadataDir) // an unreadable log leaves the voters as of the last snapshot
+	st, stored := storedState(fsys, metadataDir)
+	switch {
+	case stored:
+		if k != nil && len(k.VoterSet) > 0 {
+			st.voters = k.VoterSet
+		}
+		return len(st.voters) == 1 && st.voters[0].VoterDirectoryID == st.self.DirectoryID
+	case k == nil:
+		return false
+	case len(k.Voters) > 0:
+		return slices.Equal(k.Voters, []int32{nodeID})
+	}
+	for id := range k.Image.Controllers().All() {
+		if id != nodeID {
+			return false
+		}
+	}
+	return true
 }
 
 // replaceState commits st and empties the log. After a crash in between, the next start empties it.

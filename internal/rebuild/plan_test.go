@@ -95,6 +95,8 @@ func recovered(t *testing.T, o Options) (*Plan, *metadata.Image) {
 func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 	type disks = map[int32][]Replica
 	ledBriefly := committed(orders(4, 6), 5, epoch.Entry{Epoch: 4, StartOffset: 5})
+	electedUncleanly := ledBriefly
+	electedUncleanly.CommittedEpoch = 3
 	for name, c := range map[string]struct {
 		disks    disks
 		replicas []int32
@@ -106,6 +108,8 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 		"the longer log wins": {disks{1: {orders(5, 9)}, 3: {orders(5, 10)}}, []int32{1, 2, 3}, 3, Recovered},
 		"a later epoch beats a longer log": {
 			disks{1: {orders(5, 90)}, 2: {orders(7, 10)}}, []int32{1, 2, 3}, 2, Recovered},
+		"records committed after an unclean election beat a longer log from before it": {
+			disks{1: {committed(orders(2, 10), 10)}, 2: {electedUncleanly}}, []int32{1, 2, 3}, 2, Recovered},
 		"committed records beat a later epoch that was never committed": {
 			disks{1: {committed(orders(3, 10), 10)}, 2: {ledBriefly}}, []int32{1, 2, 3}, 1, Recovered},
 		"a later epoch above the committed records wins": {

@@ -348,6 +348,9 @@ func mostComplete(found []located, order []int32) located {
 // divergesFrom reports whether l has uncommitted records of a later epoch at offsets that other has committed. That
 // happens if l led briefly, and the next leader committed older records without writing in its own epoch.
 func (l located) divergesFrom(other located) bool {
+	if l.CommittedEpoch > other.LastEpoch {
+		return false // other lacks records that l has committed, so an unclean election has given up its end
+	}
 	for _, e := range l.Uncommitted {
 		// Comparing the last epochs too ensures that one replica remains, even with inconsistent reports.
 		if other.LastEpoch >= 0 && other.LastEpoch < min(e.Epoch, l.LastEpoch) && e.StartOffset < other.HighWatermark {

@@ -88,8 +88,18 @@ func ReadFile(fsys FS, name string) ([]byte, error) {
 // WriteFileAtomic durably replaces a file: it writes and syncs name+".tmp", renames it and syncs the directory. After
 // an error or crash, the file has either the old or the new content.
 func WriteFileAtomic(fsys FS, name string, data []byte) error {
+	return writeAtomic(fsys, name, data, 0o644)
+}
+
+// WritePrivateFileAtomic is like WriteFileAtomic, for a file that only its owner may read.
+func WritePrivateFileAtomic(fsys FS, name string, data []byte) error {
+	_ = fsys.Remove(name + ".tmp") // usually missing; an existing file would keep its mode
+	return writeAtomic(fsys, name, data, 0o600)
+}
+
+func writeAtomic(fsys FS, name string, data []byte, perm os.FileMode) error {
 	tmp := name + ".tmp"
-	if err := writeWhole(fsys, tmp, data, true); err != nil {
+	if err := writeWhole(fsys, tmp, data, perm, true); err != nil {
 		_ = fsys.Remove(tmp) // best effort, to free space on a full disk
 		return err
 	}
@@ -115,15 +125,15 @@ func ReplaceFileSynced(fsys FS, name string, data []byte) error {
 
 func replaceFile(fsys FS, name string, data []byte, sync bool) error {
 	tmp := name + ".tmp"
-	if err := writeWhole(fsys, tmp, data, sync); err != nil {
+	if err := writeWhole(fsys, tmp, data, 0o644, sync); err != nil {
 		_ = fsys.Remove(tmp)
 		return err
 	}
 	return fsys.Rename(tmp, name)
 }
 
-func writeWhole(fsys FS, name string, data []byte, sync bool) error {
-	f, err := fsys.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+func writeWhole(fsys FS, name string, data []byte, perm os.FileMode, sync bool) error {
+	f, err := fsys.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, perm)
 	if err != nil {
 		return err
 	}

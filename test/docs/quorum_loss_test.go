@@ -94,6 +94,7 @@ stele consume orders --group billing --from earliest --stop-at-end > /dev/null`)
 	h.kill(2, 3, 5, 6)
 
 	h.report(1, 4, 5, 6)
+	h.sh("ssh node1 stele quorum reset --dry-run" + withConfig) // it was the only voter, but is no longer
 	h.mustFail(recoverCommand(""), "there is no report of node 2,3")
 	// A recovery can be undone from its backup.
 	h.sh("cp -R node1/data before; " + recoverCommand("--lost 2,3") + `
