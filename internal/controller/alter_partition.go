@@ -142,10 +142,14 @@ func (o *op) checkAlter(
 			}
 		}
 	}
+	ids := make([]int32, len(isr))
+	for i, m := range isr {
+		ids[i] = m.BrokerID
+	}
+	// Unlike in Kafka, a leader may resign by removing only itself. Another member is then elected.
+	resigns := len(ids) > 0 && slices.Equal(ids, without(p.ISR, sender))
 	switch {
-	case !slices.ContainsFunc(isr, func(m kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) bool {
-		return m.BrokerID == sender
-	}):
+	case !slices.Contains(ids, sender) && !resigns:
 		return errorf(ErrInvalidRequest, "the ISR lacks the leader")
 	case r.LeaderRecoveryState == metadata.Recovering && len(isr) > 1:
 		return errorf(ErrInvalidRequest, "the ISR has more than one member while the leader recovers")

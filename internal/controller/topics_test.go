@@ -406,7 +406,8 @@ func TestAlterPartitionTable(t *testing.T) {
 		},
 		{"twice", 1, []int32{1, 2, 2}, nil, ErrInvalidRequest},
 		{"no replica", 1, []int32{1, 4}, nil, ErrInvalidRequest},
-		{"lacks the leader", 1, []int32{2}, nil, ErrInvalidRequest},
+		{"replaces the leader", 1, []int32{2, 3}, nil, ErrInvalidRequest},
+		{"empty", 1, nil, nil, ErrInvalidRequest},
 		{"recovering with two", 1, []int32{1, 2},
 			func(_ *kmsg.AlterPartitionRequest, x *kmsg.AlterPartitionRequestTopicPartition) {
 				x.LeaderRecoveryState = 1

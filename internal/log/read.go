@@ -232,13 +232,13 @@ func (v *View) findTime(i int, ts int64) (Found, bool, error) {
 	}
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
-	for pos := first.pos; ; {
+	for pos, next := first.pos, first.base; ; {
 		h, err := r.header(pos)
 		if err == io.EOF {
 			return Found{}, false, nil
 		}
 		if err != nil {
-			return Found{}, false, v.headerError(seg, pos, err)
+			return Found{}, false, v.headerError(seg, next, err)
 		}
 		if h.MaxTimestamp() >= ts {
 			f, ok, err := v.firstRecord(seg, pos, h.Length(), ts)
@@ -246,13 +246,14 @@ func (v *View) findTime(i int, ts int64) (Found, bool, error) {
 				return f, ok, err
 			}
 		}
-		pos += int64(h.Length())
+		pos, next = pos+int64(h.Length()), h.NextOffset()
 	}
 }
 
-func (v *View) headerError(seg *segment, pos int64, err error) error {
+// headerError classifies a failure to read the header of the batch that is expected at offset.
+func (v *View) headerError(seg *segment, offset int64, err error) error {
 	if errors.Is(err, errTorn) {
-		return &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: pos, Err: err}
+		return &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: err}
 	}
 	return v.readFailed(err)
 }
@@ -326,13 +327,13 @@ func (v *View) maxTimestampFrom(i int, offset int64) (timestampOffset, error) {
 	}
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
-	for pos := first.pos; ; {
+	for pos, next := first.pos, first.base; ; {
 		h, err := r.header(pos)
 		if err == io.EOF {
 			return largest, nil
 		}
 		if err != nil {
-			return largest, v.headerError(seg, pos, err)
+			return largest, v.headerError(seg, next, err)
 		}
 		if t := h.MaxTimestamp(); t > largest.timestamp {
 			last := h.LastOffset()
@@ -345,7 +346,7 @@ func (v *View) maxTimestampFrom(i int, offset int64) (timestampOffset, error) {
 				largest = timestampOffset{t, last}
 			}
 		}
-		pos += int64(h.Length())
+		pos, next = pos+int64(h.Length()), h.NextOffset()
 	}
 }
 

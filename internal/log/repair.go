@@ -441,7 +441,7 @@ func (r *repairing) swap(old []*segment, w *cleanedWriter, how string, prepare f
 		return err
 	}
 	at := l.indexOfSealed(old)
-	if at < 0 || l.truncations != r.truncations {
+	if at < 0 || l.truncations != r.truncations || l.o.Dir != r.dir {
 		return errSegmentChanged
 	}
 	l.repaired.Store(true)
@@ -471,6 +471,9 @@ func (r *repairing) written(err error) error {
 	defer r.l.mu.Unlock()
 	if unusable := r.l.usable(); unusable != nil {
 		return unusable
+	}
+	if r.l.o.Dir != r.dir { // moved to another log directory, and about to be closed
+		return ErrClosed
 	}
 	return r.l.diskError("repair", err)
 }

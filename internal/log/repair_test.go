@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/stelelog/stele/internal/record"
@@ -265,6 +266,98 @@ func TestATruncationDoesNotTrustDamagedHeaders(t *testing.T) {
 		}
 		if size := len(x.file(logName(0))); x.leo() != int64(size/replicaBatch*3) {
 			t.Errorf("byte %d: end offset %d, but only %d batches are left", pos, x.leo(), size/replicaBatch)
+		}
+	}
+}
+
+func TestATruncationKeepsNoFewerBatchesThanItsEndOffsetImplies(t *testing.T) {
+	t.Parallel()
+	size := replicaBatch
+	for _, interval := range []int32{0, 4096} {
+		for _, field := range []int{7, 11, 26} { // base offset, length, last offset delta
+			for n := range 4 * 8 {
+				c := DefaultConfig()
+				c.IndexIntervalBytes = interval
+				x := newTester(t, c).open()
+				for range 5 {
+					x.append(batch(3, 4, ts0))
+				}
+				x.commit().flip(0, n/8*size+field, 1<<(n%8)) // not scrubbed
+				if err := x.log.TruncateTo(9, "test"); err != nil && x.count(EventLost) == 1 {
+					continue // the log has failed, which is not silent
+				}
+				if kept := len(x.file(logName(0))); kept%size != 0 || x.leo() != int64(kept/size*3) || x.leo() > 9 {
+					t.Errorf("index interval %d, batch %d, byte %d, bit %d: end offset %d with %d bytes of %d each",
+						interval, n/8, field, n%8, x.leo(), kept, size)
+				}
+			}
+		}
+	}
+}
+
+func TestALookupByTimeReportsTheOffsetOfAnInvalidHeader(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, DefaultConfig()).open()
+	for i := range int64(3) {
+		x.append(batch(3, 4, ts0+1000*i))
+	}
+	x.commit().flip(0, replicaBatch+16, 1) // magic
+	v := x.log.View()
+	defer v.Release()
+	_, _, byTime := v.OffsetForTime(ts0+2000, v.EndOffset)
+	_, largest := v.maxTimestampFrom(0, 0)
+	for _, err := range []error{byTime, largest} {
+		if corrupt, ok := errors.AsType[*CorruptError](err); !ok || corrupt.Offset != 3 {
+			t.Errorf("got %v, want corruption at offset 3", err)
+		}
+	}
+}
+
+// A move between log directories renames the old log's directory before it closes the log.
+func TestAMoveDuringARepairLeavesTheDirectoryOnline(t *testing.T) {
+	t.Parallel()
+	x, peer := newReplica(t, 0), newReplica(t, 0)
+	x.flip(0, 70, 1)
+	x.scrub()
+	reads := 0
+	err := x.log.Repair(0, []Peer{{Read: func(offset int64) ([]byte, Removal, error) {
+		if reads++; reads == 2 { // after the dry run
+			if err := x.log.renameOpen(x.dir + "-delete"); err != nil {
+				t.Error(err)
+			}
+		}
+		return peer.fetch(offset)
+	}}})
+	if err == nil || x.count(EventOffline) > 0 {
+		t.Errorf("error %v, events %v", err, x.events)
+	}
+}
+
+func TestAScrubWithoutFileDescriptorsLeavesTheDirectoryOnline(t *testing.T) {
+	t.Parallel()
+	x := newReplica(t, 0).close()
+	fault := vfs.NewFault(x.mem)
+	x.fs = fault
+	x.open(clean)
+	fault.Add(vfs.Rule{Kind: vfs.OpOpen, Count: -1, Err: syscall.EMFILE})
+	_, err := x.log.Scrub(0, func(int) error { return nil })
+	if fault.Clear(); err == nil || x.log.Err() != nil || len(x.scrub()) > 0 {
+		t.Errorf("error %v, events %v", err, x.events)
+	}
+}
+
+func TestPreallocatedSpaceIsNotDamage(t *testing.T) {
+	t.Parallel()
+	c := DefaultConfig()
+	c.SegmentBytes, c.Preallocate = int32(3*replicaBatch+50), true
+	x := newTester(t, c).open()
+	for range 5 {
+		x.append(batch(3, 4, ts0))
+	}
+	x.commit()
+	for _, y := range []*tester{x, x.fork(vfs.LoseNothing, 0).open(recoverFrom(15))} {
+		if damage := y.scrub(); len(damage) > 0 || y.leo() != 15 {
+			t.Errorf("damage %v, end offset %d", damage, y.leo())
 		}
 	}
 }

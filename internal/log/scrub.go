@@ -76,16 +76,24 @@ func (l *Log) Damaged() (all []Damage) {
 }
 
 // Unreadable reports whether damage prevents reading some of the log's records.
-func (l *Log) Unreadable() bool {
+func (l *Log) Unreadable() bool { return l.UnreadableEnd() >= 0 }
+
+// UnreadableEnd returns the offset after the last record that damage prevents reading, or -1 if there is none.
+func (l *Log) UnreadableEnd() int64 {
+	end := int64(-1)
 	if !l.everDamaged.Load() {
-		return false
+		return end
 	}
 	v := l.View()
 	defer v.Release()
-	return slices.ContainsFunc(v.list.segs, func(s *segment) bool {
-		_, damaged := s.unreadableAround(v.LogStartOffset)
-		return damaged != nil && damaged.to > v.LogStartOffset
-	})
+	for _, s := range v.list.segs {
+		for _, r := range s.damagedRanges() {
+			if !r.readable && r.to > max(v.LogStartOffset, s.base) {
+				end = r.to
+			}
+		}
+	}
+	return end
 }
 
 // belowStart reports whether segment i only awaits deletion. Such a segment may be torn.

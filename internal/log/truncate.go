@@ -12,11 +12,21 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// TruncateTo durably truncates the log to offset, rounded down to a batch boundary. Below the first segment it
+// TruncateTo durably truncates the log to offset, rounded down to the end of a batch. Below the first segment it
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
 // it only drops epochs without records. Existing views are unaffected; protecting them needs disk space, so on a full
 // disk it may change nothing and return an error for which IsFull is true.
 func (l *Log) TruncateTo(offset int64, reason string) error {
+	err := l.truncateTo(offset, reason, false)
+	if err == errNotContiguous {
+		// Only a scrub can tell which header is wrong. If it fails, the end offset still follows from the batches kept.
+		_, _ = l.Scrub(offset, func(int) error { return nil })
+		err = l.truncateTo(offset, reason, true)
+	}
+	return err
+}
+
+func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
@@ -35,7 +45,10 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 		return l.startAt(min(offset, l.logStart), reason)
 	}
 	from, bytes := l.leo, l.sealedSize+l.active.size
-	if err := l.truncateAt(offset); err != nil {
+	if err := l.truncateAt(offset, scrubbed); err != nil {
+		if err == errNotContiguous {
+			return err
+		}
 		if errors.Is(err, errTorn) { // a damaged batch is not a failure of the directory
 			return l.corrupt(offset, err)
 		}
@@ -60,7 +73,7 @@ func (l *Log) offlineUnlessTyped(op string, err error) error {
 	return l.offline(op, err)
 }
 
-func (l *Log) truncateAt(offset int64) error {
+func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 	i := l.list.find(offset)
 	seg := l.list.segs[i]
 	st := l.active
@@ -70,7 +83,7 @@ func (l *Log) truncateAt(offset int64) error {
 			return err
 		}
 	}
-	pos, end, err := findTruncationPoint(seg, &st, offset)
+	pos, end, err := findTruncationPoint(seg, &st, offset, scrubbed)
 	if err != nil {
 		return err
 	}
@@ -108,34 +121,51 @@ func (l *Log) truncateAt(offset int64) error {
 	return l.afterTruncation()
 }
 
-// findTruncationPoint returns the position of the first batch that reaches offset, and the resulting log end offset.
-func findTruncationPoint(seg *segment, st *segmentState, offset int64) (pos, end int64, err error) {
+// errNotContiguous means that the batch headers around a truncation offset are damaged, or compaction has left a gap.
+var errNotContiguous = errors.New("the batches at the truncation offset are not contiguous")
+
+// findTruncationPoint returns the position of the first batch that reaches offset, and the offset after the batch
+// before it. Unless the segment was just scrubbed, it returns errNotContiguous if a header may be damaged.
+func findTruncationPoint(seg *segment, st *segmentState, offset int64, scrubbed bool) (pos, end int64, err error) {
 	if offset >= st.end {
 		return st.size, st.end, nil
 	}
 	// The headers of damaged batches may have wrong offsets and lengths.
-	floor, damaged := seg.unreadableAround(offset)
-	if damaged != nil && damaged.from <= offset {
-		return damaged.pos, damaged.from, nil
-	}
-	if pos, err = st.offsets.Lookup(offset - seg.base); err != nil {
-		return 0, 0, err
-	}
-	pos = max(pos, floor)
-	r := newHeaderReader(seg.file, st.size)
-	defer r.close()
-	for {
-		b, err := r.header(pos)
-		if err == io.EOF {
-			return st.size, offset, nil
+	end = seg.base
+	for _, d := range seg.damagedRanges() {
+		switch {
+		case d.readable || d.from > offset:
+		case d.to > offset:
+			return d.pos, d.from, nil
+		default:
+			pos, end = d.end, d.to
 		}
+	}
+	indexed := false // pos is from the index, and end is not known yet
+	if !scrubbed && offset > end {
+		at, err := st.offsets.Lookup(offset - 1 - seg.base)
 		if err != nil {
 			return 0, 0, err
 		}
-		if b.LastOffset() >= offset {
-			return pos, min(offset, b.BaseOffset()), nil
+		pos, indexed = max(pos, at), at > pos
+	}
+	r := newHeaderReader(seg.file, st.size)
+	defer r.close()
+	for ; ; indexed = false {
+		b, err := r.header(pos)
+		switch {
+		case err != nil && err != io.EOF && !errors.Is(err, errTorn):
+			return 0, 0, err
+		case !scrubbed && (err != nil || indexed && b.LastOffset() >= offset || !indexed && b.BaseOffset() != end):
+			return 0, 0, errNotContiguous
+		case err == io.EOF:
+			return pos, end, nil
+		case err != nil:
+			return 0, 0, err
+		case b.LastOffset() >= offset:
+			return pos, end, nil
 		}
-		pos += int64(b.Length())
+		pos, end = pos+int64(b.Length()), b.NextOffset()
 	}
 }
 

@@ -288,6 +288,8 @@ func (p *Partition) read(
 	}
 	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
 	offset := in.FetchOffset
+	progress := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: offset,
+		LogStart: in.LogStartOffset, LeaderEnd: pos.End, At: now}
 	if d.Remote {
 		remote := tier.Query{
 			Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
@@ -306,6 +308,10 @@ func (p *Partition) read(
 		if out.held = !d.AtEnd && q.FromFollower() && p.throttlesFollower(role, req.ReplicaID, now); !d.AtEnd &&
 			!out.held {
 			if out.Records, err = v.Read(offset, d.Bound, maxBytes, minOne); err != nil {
+				if q.FromFollower() && offset >= pos.HighWatermark && offset < p.log().UnreadableEnd() {
+					// The follower has all committed records, so it may join the ISR and take over.
+					_ = p.followerFetched(progress, role)
+				}
 				return err
 			}
 		}
@@ -321,13 +327,10 @@ func (p *Partition) read(
 			if out.Removal.End > 0 && p.log().Unreadable() {
 				return errSourceDamaged
 			}
-			if out.Records.Length > 0 && offset < pos.HighWatermark {
-				p.checkRefetch(req.ReplicaID, offset, out.Records)
+			if out.Records.Length > 0 {
+				p.checkRefetch(req.ReplicaID, offset, out.Records, now)
 			}
-			f := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch,
-				FetchOffset: in.FetchOffset,
-				LogStart:    in.LogStartOffset, LeaderEnd: pos.End, At: now}
-			if err := p.followerFetched(f, role); err != nil {
+			if err := p.followerFetched(progress, role); err != nil {
 				return err
 			}
 		}

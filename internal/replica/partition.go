@@ -34,8 +34,8 @@ type Partition struct {
 	// mu guards state, and orders high watermark updates.
 	mu    sync.Mutex
 	state *core.State
-	// laggingAt holds the last fetch offset below the high watermark of each follower; see checkRefetch.
-	laggingAt map[int32]int64
+	// lastFetch holds each follower's last fetch that returned records; see checkRefetch.
+	lastFetch map[int32]repeatedFetch
 
 	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
 	gone atomic.Pointer[error]     // see Err

@@ -58,6 +58,7 @@ func (s *scrubber) repair(ctx context.Context) {
 			}
 			if state := s.repairPartition(ctx, p, states[p]); state != nil {
 				next[p] = state
+				p.resignIfBlocked()
 			}
 			for _, d := range p.log().Damaged() {
 				damaged = append(damaged, scrubPosition{p.topic, p.id, d.Base})
@@ -153,17 +154,39 @@ func (p *Partition) peers(ctx context.Context) (peers []log.Peer, closeAll func(
 	}
 }
 
-// checkRefetch verifies the records for a lagging follower that fetches the same offset again. Fetches do not read the
-// records, so that is the leader's only sign that the follower rejects them.
-func (p *Partition) checkRefetch(follower int32, offset int64, d log.Data) {
+// resignIfBlocked proposes that another in-sync replica take over if damage in uncommitted records blocks replication.
+// No peer serves such records for a repair. As a follower, this replica truncates them or repairs them once committed.
+func (p *Partition) resignIfBlocked() {
+	end := p.log().UnreadableEnd()
 	p.mu.Lock()
-	last, known := p.laggingAt[follower]
-	if p.laggingAt == nil {
-		p.laggingAt = map[int32]int64{}
-	}
-	p.laggingAt[follower] = offset
+	change, ok := p.state.ProposeResign(end, p.Positions().HighWatermark, p.m.broker)
 	p.mu.Unlock()
-	if !known || last != offset {
+	if ok {
+		p.m.proposeISR(p, change)
+	}
+}
+
+// repeatedFetch is a follower's latest fetch offset, and when that was first fetched or last checked.
+type repeatedFetch struct {
+	offset int64
+	since  time.Time
+}
+
+// checkRefetch verifies the records for a follower that keeps fetching the same offset. Fetches do not read the
+// records, so that is the leader's only sign that the follower rejects them.
+func (p *Partition) checkRefetch(follower int32, offset int64, d log.Data, now time.Time) {
+	p.mu.Lock()
+	last, known := p.lastFetch[follower]
+	repeated := known && last.offset == offset
+	due := repeated && now.Sub(last.since).Abs() >= scrubPoll
+	if due || !repeated {
+		if p.lastFetch == nil {
+			p.lastFetch = map[int32]repeatedFetch{}
+		}
+		p.lastFetch[follower] = repeatedFetch{offset, now}
+	}
+	p.mu.Unlock()
+	if !due {
 		return
 	}
 	if records, err := d.ReadAll(nil); err == nil {

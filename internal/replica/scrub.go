@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -179,7 +180,7 @@ func (s *scrubber) pass(ctx context.Context, from scrubPosition) bool {
 				s.save()
 			}
 			next, err := p.log().Scrub(at.Offset, func(bytes int) error { return s.throttle(ctx, bytes) })
-			if ctx.Err() != nil {
+			if ctx.Err() != nil || errors.Is(err, errScrubDisabled) {
 				return false
 			}
 			if s.failed(p, err) || next <= at.Offset {
@@ -200,17 +201,22 @@ func (s *scrubber) failed(p *Partition, err error) bool {
 	return err != nil
 }
 
-// throttle waits until the rate allows a read. It waits indefinitely while the scrub is disabled.
+// errScrubDisabled interrupts a pass, so that no segment stays open. The pass resumes at the start of that segment.
+var errScrubDisabled = errors.New("the scrub is disabled")
+
+// throttle waits until the rate allows a read.
 func (s *scrubber) throttle(ctx context.Context, bytes int) error {
 	for ctx.Err() == nil {
-		wait := scrubPoll
-		if rate := s.options.Load().BytesPerSecond; rate > 0 {
-			s.allowance.Refill(s.m.now(), float64(rate), 0)
-			if wait = min(wait, s.allowance.Delay()); wait < time.Millisecond {
-				s.allowance.Take(float64(max(bytes, minScrubRead)))
-				s.bytes.Add(int64(bytes))
-				return nil
-			}
+		rate := s.options.Load().BytesPerSecond
+		if rate <= 0 {
+			return errScrubDisabled
+		}
+		s.allowance.Refill(s.m.now(), float64(rate), 0)
+		wait := min(scrubPoll, s.allowance.Delay())
+		if wait < time.Millisecond {
+			s.allowance.Take(float64(max(bytes, minScrubRead)))
+			s.bytes.Add(int64(bytes))
+			return nil
 		}
 		sleep(ctx, wait)
 	}

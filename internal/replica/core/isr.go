@@ -152,6 +152,29 @@ func (s *State) ProposeShrink(
 	return change, true
 }
 
+// ProposeResign proposes the ISR without the leader, so that the controller elects another member. unreadableEnd is the
+// offset after the leader's last unreadable record. ok is false unless that record is uncommitted and an in-sync
+// follower is known to lack it, or if a change is in flight.
+func (s *State) ProposeResign(unreadableEnd, hw int64, brokers BrokerLookup) (change AlterPartition, ok bool) {
+	if s.role.Kind != RoleLeader || s.pending != nil || unreadableEnd <= hw {
+		return AlterPartition{}, false
+	}
+	var stay []int32
+	for _, id := range s.role.ISR {
+		if p := s.follower(id); p != nil {
+			stay = append(stay, id)
+			ok = ok || p.End != NoOffset && p.End < unreadableEnd
+		}
+	}
+	if !ok {
+		return AlterPartition{}, false
+	}
+	change = s.change(stay, brokers)
+	change.Leaving = []int32{s.role.Leader}
+	s.pending = &pendingISR{change: change, resign: true}
+	return change, true
+}
+
 func (s *State) change(isr []int32, brokers BrokerLookup) AlterPartition {
 	c := AlterPartition{
 		Topic: s.role.Topic, Partition: s.role.Partition, LeaderEpoch: s.role.LeaderEpoch,
@@ -180,6 +203,11 @@ func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, re
 	}
 	if p := s.follower(sent.Joining); p != nil {
 		p.joinRejected = outcome == AlterRejected
+	}
+	if s.pending.resign && outcome != AlterRetriable {
+		// Either a new leader epoch fences further changes, or nothing changed. Apache Kafka's controller always
+		// rejects the request, so waiting for a metadata update would block ISR changes indefinitely.
+		outcome = AlterRejected
 	}
 	switch outcome {
 	case AlterRejected:

@@ -130,6 +130,7 @@ type State struct {
 type pendingISR struct {
 	change AlterPartition
 	expand bool
+	resign bool
 }
 
 // NewState returns a State with no role and leader epoch -1. minISR is the topic's min.insync.replicas (>= 1).
