@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -52,9 +53,13 @@ func TestClusterSim(t *testing.T) {
 			t.Errorf("seen fewer than %d times: %q", minimum, rare)
 		}
 	})
+	// -failfast does not stop parallel subtests by itself, because they have all started.
+	failedFast := func() bool { return t.Failed() && flag.Lookup("test.failfast").Value.String() == "true" }
 	for i := range n {
 		t.Run(fmt.Sprint(first+i), func(t *testing.T) {
-			t.Parallel()
+			if t.Parallel(); failedFast() {
+				return
+			}
 			trace, r := runSeed(t, first+i)
 			if r.Failure != "" {
 				t.Fatalf("%s\ntrace: %s\nreplay: SEED=%d SEEDS=1 go run ./test/sim/replay -run TestClusterSim", r.Failure,
