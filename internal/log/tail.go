@@ -20,7 +20,7 @@ type Tail struct {
 	LastEpoch int32
 	// HighWatermark is the checkpointed high watermark, at most EndOffset, or 0 if unknown.
 	HighWatermark int64
-	// CommittedEpoch is the leader epoch of the last record below HighWatermark, or 0 if unknown.
+	// CommittedEpoch is the leader epoch of the last record below HighWatermark, or -1 if unknown.
 	CommittedEpoch int32
 	// Uncommitted lists the leader epochs that have records, but none below HighWatermark. It is empty if the high
 	// watermark or the epochs are unknown.
@@ -60,7 +60,7 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 	if err != nil {
 		return Tail{}, err
 	}
-	tail := Tail{LastEpoch: -1, Remote: slices.Contains(names, remoteMarker)}
+	tail := Tail{LastEpoch: -1, CommittedEpoch: -1, Remote: slices.Contains(names, remoteMarker)}
 	var bases []int64
 	for _, name := range names {
 		if base, ok := fileOffset(name); ok && name == logName(base) {

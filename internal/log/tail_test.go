@@ -38,7 +38,7 @@ func TestTailAgreesWithRecovery(t *testing.T) {
 		tail, err := NewTailReader(crashed.fs, "/data").Read(crashed.dir, tp)
 		end := crashed.open(recoverFrom(recoveryPoint)).leo()
 		crashed.close()
-		want := Tail{EndOffset: end, LastEpoch: int32((end - 1) / 8)}
+		want := Tail{EndOffset: end, LastEpoch: int32((end - 1) / 8), CommittedEpoch: -1}
 		if err != nil || !reflect.DeepEqual(tail, want) {
 			t.Fatalf("seed %d: got %+v, %v; want %+v", seed, tail, err, want)
 		}

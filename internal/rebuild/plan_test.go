@@ -97,6 +97,10 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 	ledBriefly := committed(orders(4, 6), 5, epoch.Entry{Epoch: 4, StartOffset: 5})
 	electedUncleanly := ledBriefly
 	electedUncleanly.CommittedEpoch = 3
+	// The leader of epoch 0 wrote the offsets 5 and 6 alone, and led again in epoch 2 before it had truncated them.
+	ledTwice := committed(orders(2, 8), 5, epoch.Entry{Epoch: 2, StartOffset: 7})
+	replacedThem, deletedThem := committed(orders(1, 6), 6), ledTwice
+	replacedThem.CommittedEpoch, deletedThem.CommittedEpoch = 1, -1
 	for name, c := range map[string]struct {
 		disks    disks
 		replicas []int32
@@ -112,6 +116,12 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 			disks{1: {committed(orders(2, 10), 10)}, 2: {electedUncleanly}}, []int32{1, 2, 3}, 2, Recovered},
 		"committed records beat a later epoch that was never committed": {
 			disks{1: {committed(orders(3, 10), 10)}, 2: {ledBriefly}}, []int32{1, 2, 3}, 1, Recovered},
+		"committed records beat a later epoch that follows a diverged one": {
+			disks{1: {replacedThem}, 2: {ledTwice}}, []int32{1, 2, 3}, 1, Recovered},
+		"a later epoch that follows the committed one wins": {
+			disks{1: {committed(orders(0, 6), 6)}, 2: {ledTwice}}, []int32{1, 2, 3}, 2, Recovered},
+		"a log that starts above the committed records does not diverge": {
+			disks{1: {replacedThem}, 2: {deletedThem}}, []int32{1, 2, 3}, 2, Recovered},
 		"a later epoch above the committed records wins": {
 			disks{1: {committed(orders(3, 10), 5)}, 2: {ledBriefly}}, []int32{1, 2, 3}, 2, Recovered},
 		"a committed later epoch wins after an unclean election": {

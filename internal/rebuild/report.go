@@ -50,7 +50,7 @@ type Replica struct {
 	LastEpoch int32 `json:"lastEpoch"`
 	// HighWatermark is the checkpointed high watermark, at most EndOffset, or 0 if unknown.
 	HighWatermark int64 `json:"highWatermark"`
-	// CommittedEpoch is the leader epoch of the last record below HighWatermark, or 0 if unknown.
+	// CommittedEpoch is the leader epoch of the last record below HighWatermark, or -1 if unknown.
 	CommittedEpoch int32 `json:"committedEpoch"`
 	// Uncommitted lists the leader epochs that have records, but none below a known high watermark.
 	Uncommitted []epoch.Entry `json:"uncommitted,omitempty"`

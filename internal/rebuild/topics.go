@@ -345,17 +345,23 @@ func mostComplete(found []located, order []int32) located {
 	return latest
 }
 
-// divergesFrom reports whether l has uncommitted records of a later epoch at offsets that other has committed. That
-// happens if l led briefly, and the next leader committed older records without writing in its own epoch.
+// divergesFrom reports whether l has the later last epoch, but uncommitted records at offsets that other has committed
+// in a different epoch. That happens if l led briefly, and the next leader committed older records without writing in
+// its own epoch.
 func (l located) divergesFrom(other located) bool {
 	if l.CommittedEpoch > other.LastEpoch {
 		return false // other lacks records that l has committed, so an unclean election has given up its end
 	}
+	// Comparing the last epochs ensures that one replica remains, even with inconsistent reports.
+	if other.LastEpoch < 0 || other.LastEpoch >= l.LastEpoch || len(l.Uncommitted) == 0 ||
+		other.HighWatermark <= l.HighWatermark {
+		return false
+	}
+	own := l.CommittedEpoch // becomes l's epoch at the offset of other's last committed record
 	for _, e := range l.Uncommitted {
-		// Comparing the last epochs too ensures that one replica remains, even with inconsistent reports.
-		if other.LastEpoch >= 0 && other.LastEpoch < min(e.Epoch, l.LastEpoch) && e.StartOffset < other.HighWatermark {
-			return true
+		if e.StartOffset < other.HighWatermark {
+			own = e.Epoch
 		}
 	}
-	return false
+	return own > other.LastEpoch || own >= 0 && other.CommittedEpoch >= 0 && own != other.CommittedEpoch
 }
