@@ -81,3 +81,11 @@ func (e *RecordListTooLargeError) Error() string {
 
 // Is matches ErrRecordListTooLarge.
 func (e *RecordListTooLargeError) Is(target error) bool { return target == ErrRecordListTooLarge }
+
+// InsideDamageError means that a log cannot be truncated to Offset, because the batch boundaries are unknown from From
+// on. It can be truncated to From.
+type InsideDamageError struct{ Offset, From int64 }
+
+func (e *InsideDamageError) Error() string {
+	return fmt.Sprintf("cannot truncate to offset %d: the batches from offset %d on are damaged", e.Offset, e.From)
+}

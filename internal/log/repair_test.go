@@ -250,6 +250,19 @@ func TestARepairFromADifferentlyCompactedPeerRestoresNoDeletedKey(t *testing.T) 
 	}
 }
 
+// truncateDamaged truncates as a follower outside the ISR does. The log must end exactly where it was told to.
+func (x *tester) truncateDamaged(offset int64) error {
+	x.t.Helper()
+	err := x.log.TruncateTo(offset, "test")
+	if inside, ok := errors.AsType[*InsideDamageError](err); ok {
+		offset, err = inside.From, x.log.TruncateTo(inside.From, "test")
+	}
+	if err == nil && x.leo() != offset {
+		x.t.Errorf("a truncation to %d silently ended at %d", offset, x.leo())
+	}
+	return err
+}
+
 func TestATruncationDoesNotTrustDamagedHeaders(t *testing.T) {
 	t.Parallel()
 	c := DefaultConfig()              // the index has no entry for these batches
@@ -260,7 +273,7 @@ func TestATruncationDoesNotTrustDamagedHeaders(t *testing.T) {
 		}
 		x.commit().flip(0, replicaBatch+pos, 0x40)
 		x.scrub()
-		err := x.log.TruncateTo(9, "test")
+		err := x.truncateDamaged(9)
 		if x.count(EventOffline) > 0 {
 			t.Errorf("byte %d: the directory went offline: %v", pos, err)
 		}
@@ -283,7 +296,7 @@ func TestATruncationKeepsNoFewerBatchesThanItsEndOffsetImplies(t *testing.T) {
 					x.append(batch(3, 4, ts0))
 				}
 				x.commit().flip(0, n/8*size+field, 1<<(n%8)) // not scrubbed
-				if err := x.log.TruncateTo(9, "test"); err != nil && x.count(EventLost) == 1 {
+				if err := x.truncateDamaged(9); err != nil && x.count(EventLost) == 1 {
 					continue // the log has failed, which is not silent
 				}
 				if kept := len(x.file(logName(0))); kept%size != 0 || x.leo() != int64(kept/size*3) || x.leo() > 9 {

@@ -15,7 +15,8 @@ import (
 // TruncateTo durably truncates the log to offset, rounded down to the end of a batch. Below the first segment it
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
 // it only drops epochs without records. Existing views are unaffected; protecting them needs disk space, so on a full
-// disk it may change nothing and return an error for which IsFull is true.
+// disk it may change nothing and return an error for which IsFull is true. It also changes nothing, and returns
+// *InsideDamageError, if offset is inside a run of damaged batches.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	err := l.truncateTo(offset, reason, false)
 	if err == errNotContiguous {
@@ -46,7 +47,7 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 	}
 	from, bytes := l.leo, l.sealedSize+l.active.size
 	if err := l.truncateAt(offset, scrubbed); err != nil {
-		if err == errNotContiguous {
+		if _, inside := errors.AsType[*InsideDamageError](err); inside || err == errNotContiguous {
 			return err
 		}
 		if errors.Is(err, errTorn) { // a damaged batch is not a failure of the directory
@@ -82,6 +83,9 @@ func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 		if st, err = seg.sealed.inMemory(); err != nil {
 			return err
 		}
+	}
+	if _, d := seg.unreadableAround(offset); d != nil && max(d.from, l.logStart) < offset {
+		return &InsideDamageError{Offset: offset, From: max(d.from, l.logStart)}
 	}
 	pos, end, err := findTruncationPoint(seg, &st, offset, scrubbed)
 	if err != nil {
@@ -162,6 +166,8 @@ func findTruncationPoint(seg *segment, st *segmentState, offset int64, scrubbed 
 			return pos, end, nil
 		case err != nil:
 			return 0, 0, err
+		case b.LastOffset() >= offset && end < offset && !scrubbed: // rare, unless the last offset is damaged
+			return 0, 0, errNotContiguous
 		case b.LastOffset() >= offset:
 			return pos, end, nil
 		}

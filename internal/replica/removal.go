@@ -10,7 +10,7 @@ import (
 
 // errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
 // cannot be elected.
-var errRebuildInSync = errors.New("replica missed compacted tombstones or markers, and must first leave the ISR")
+var errRebuildInSync = errors.New("the replica must leave the ISR and the ELR before it can fetch its records again")
 
 // prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
 // missed tombstones or transaction markers that the source has removed, it is emptied. ok is false if the records no
@@ -52,7 +52,21 @@ func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error 
 	if start < to && to < min(end, l.CompactedTo()) && !p.electable(l) {
 		return l.TruncateFullyAndStartAt(start, reason+", within the compacted section")
 	}
-	return l.TruncateTo(to, reason)
+	err := l.TruncateTo(to, reason)
+	inside, ok := errors.AsType[*log.InsideDamageError](err)
+	if !ok {
+		return err
+	}
+	// The records between the two offsets may be committed, and electing this replica would then lose them.
+	if l == p.log() && (p.electable(l) || p.inELR()) {
+		return fmt.Errorf("%w: %w", errRebuildInSync, err)
+	}
+	return l.TruncateTo(inside.From, reason+", and the preceding batches are damaged")
+}
+
+func (p *Partition) inELR() bool {
+	state, ok := p.m.image.Load().Partition(p.topic, p.id)
+	return ok && slices.Contains(state.ELR, p.m.o.BrokerID)
 }
 
 // slowestFollower returns the lowest log end offset of the live followers; see log.Log.SetSlowestFollower.

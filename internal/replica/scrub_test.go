@@ -91,6 +91,39 @@ func TestALeaderWithDamagedUncommittedRecordsResigns(t *testing.T) {
 	})
 }
 
+// Damage on both sides of the high watermark can be removed only as a whole, which loses committed records.
+func TestAnElectableReplicaDoesNotTruncateCommittedDamage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := damagedTail(t, 2)
+		f, err := p.l.fs.OpenFile("/data/t-0/00000000000000000000.log", os.O_RDWR, 0)
+		if err == nil {
+			_, err = f.WriteAt([]byte{0xff}, 30)
+			err = errors.Join(err, f.Close())
+		}
+		old := p.l.partition("t")
+		if _, scrubErr := old.log().Scrub(0, func(int) error { return nil }); errors.Join(err, scrubErr) != nil {
+			t.Fatal(err, scrubErr)
+		}
+		p.f.elect("t", 2)
+		p.l.elect("t", 2)
+		truncate := func() error { return old.truncateDiverged(old.log(), 3, "test") }
+		if err := truncate(); !errors.Is(err, errRebuildInSync) || old.Positions().End != 6 {
+			t.Fatalf("in the ISR: %v, %+v", err, old.Positions())
+		}
+		change := metadata.NewPartitionChange(old.topicID, 0)
+		change.ISR, change.EligibleLeaderReplicas = []int32{2}, []int32{1}
+		p.l.replay(change)
+		if err := truncate(); !errors.Is(err, errRebuildInSync) {
+			t.Fatalf("in the ELR: %v, %+v", err, old.Positions())
+		}
+		change.EligibleLeaderReplicas = []int32{}
+		p.l.replay(change)
+		if err := truncate(); err != nil || old.Positions().End != 0 {
+			t.Errorf("in neither: %v, %+v", err, old.Positions())
+		}
+	})
+}
+
 func TestAFollowerThatStopsAtUncommittedDamageRejoinsTheISRToTakeOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := damagedTail(t, 2)
