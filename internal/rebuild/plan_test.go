@@ -163,6 +163,19 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 	}
 }
 
+func TestThePlanWarnsOfRecordsThatMayHaveBeenCommitted(t *testing.T) {
+	ledBriefly := committed(orders(4, 6), 5, epoch.Entry{Epoch: 4, StartOffset: 5})
+	for end, want := range map[int64]bool{5: false, 6: true} {
+		plan, _ := recovered(t, options(surviving(t),
+			map[int32][]Replica{1: {committed(orders(0, end), 5)}, 2: {ledBriefly}}))
+		if got := slices.ContainsFunc(plan.Warnings, func(w string) bool {
+			return strings.HasPrefix(w, "orders-0: broker 1 has records that the new leader 2 may lack")
+		}); got != want {
+			t.Errorf("end offset %d: got the warnings %q", end, plan.Warnings)
+		}
+	}
+}
+
 func TestCountersSkipAheadOfEveryEarlierGeneration(t *testing.T) {
 	for name, c := range map[string]struct {
 		reported, after int32

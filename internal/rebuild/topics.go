@@ -36,6 +36,8 @@ type Partition struct {
 	// EndOffset is that of the leader's log, or -1 if there is none.
 	EndOffset   int64 `json:"endOffset"`
 	LeaderEpoch int32 `json:"leaderEpoch"`
+	// undecided lists the brokers that may have committed records that the leader lacks.
+	undecided []int32
 }
 
 // located is a replica and its broker.
@@ -189,6 +191,11 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 		}
 		rec, outcome := p.partition(before, size, byIndex[index], brokersOf(replicas))
 		rec.TopicID, rec.PartitionID, outcome.Topic, outcome.Partition = id, index, name, index
+		if len(outcome.undecided) > 0 {
+			p.warn("%s-%d: broker %s has records that the new leader %d may lack, and the reports do not show whether "+
+				"they were committed; copy the partition's directories before you start the brokers", name, index,
+				display.IDs(outcome.undecided), outcome.Leader)
+		}
 		if tiered {
 			// The leader then continues at the end of the remote log, which a lost replica may have extended.
 			rec.LeaderRecoveryState = metadata.Recovering
@@ -276,7 +283,7 @@ func (p *planner) partition(
 	case len(found) > 0:
 		best := mostComplete(found, replicas)
 		outcome.State, outcome.Leader, outcome.EndOffset = Recovered, best.broker, best.EndOffset
-		rec.ISR = []int32{best.broker}
+		rec.ISR, outcome.undecided = []int32{best.broker}, undecided(found, best)
 	case gone >= 0:
 		// The replica keeps its directory ID, so a new disk in that broker is not elected.
 		outcome.State, outcome.Leader = Offline, metadata.NoLeader
@@ -357,11 +364,29 @@ func (l located) divergesFrom(other located) bool {
 		other.HighWatermark <= l.HighWatermark {
 		return false
 	}
-	own := l.CommittedEpoch // becomes l's epoch at the offset of other's last committed record
-	for _, e := range l.Uncommitted {
-		if e.StartOffset < other.HighWatermark {
-			own = e.Epoch
+	own := l.epochBelow(other.HighWatermark)
+	return own > other.LastEpoch || own >= 0 && other.CommittedEpoch >= 0 && own != other.CommittedEpoch
+}
+
+// epochBelow returns the epoch of the last record below offset, which must be above the high watermark, or -1 if it
+// is unknown.
+func (r Replica) epochBelow(offset int64) int32 {
+	last := r.CommittedEpoch
+	for _, e := range r.Uncommitted {
+		if e.StartOffset < offset {
+			last = e.Epoch
 		}
 	}
-	return own > other.LastEpoch || own >= 0 && other.CommittedEpoch >= 0 && own != other.CommittedEpoch
+	return last
+}
+
+// undecided returns the brokers whose logs end in an earlier epoch with records that leader may lack. A later leader
+// may have committed those without writing in its own epoch, and a high watermark shows that only after a delay.
+func undecided(found []located, leader located) []int32 {
+	return brokersOf(slices.DeleteFunc(slices.Clone(found), func(l located) bool {
+		earlier := l.LastEpoch >= 0 && l.LastEpoch < leader.LastEpoch
+		superseded := l.EndOffset <= leader.HighWatermark || l.LastEpoch < leader.CommittedEpoch
+		// If leader ends before l, this compares the last epochs, which differ.
+		return !earlier || superseded || leader.epochBelow(l.EndOffset) == l.LastEpoch
+	}))
 }
