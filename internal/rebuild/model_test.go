@@ -38,23 +38,35 @@ func commonPrefix(a, b []int32) (n int) {
 
 func hasPrefix(log, prefix []int32) bool { return commonPrefix(log, prefix) == len(prefix) }
 
+// step favours elections that are followed by a few records, because diverging logs need several of those in a row.
 func (m *model) step(rng *rand.Rand) {
 	id := rng.IntN(len(m.replicas))
-	r, leader := &m.replicas[id], &m.replicas[m.leader]
-	switch action := rng.IntN(16); {
-	case action < 3:
-		leader.log = append(leader.log, m.epoch)
-	case action < 6 && r.inSync:
+	r := &m.replicas[id]
+	switch action := rng.IntN(10); {
+	case action < 5 && r.inSync:
 		m.leader, m.epoch, m.epochStart = id, m.epoch+1, len(r.log)
 		for i := range m.replicas {
 			m.replicas[i].fetchOffset = 0
 		}
-	case action < 8:
-		r.checkpoint = r.highWatermark
-	case r == leader:
-	case action < 9:
+		fallthrough
+	case id == m.leader:
+		for range rng.IntN(3) {
+			r.log = append(r.log, m.epoch)
+		}
+		m.commit()
+	case action == 5 || action == 6:
 		r.inSync = false
-	case !hasPrefix(leader.log, r.log):
+		m.commit()
+	default:
+		for range 1 + rng.IntN(4) {
+			m.fetch(r, rng)
+		}
+	}
+}
+
+func (m *model) fetch(r *modelReplica, rng *rand.Rand) {
+	leader := &m.replicas[m.leader]
+	if !hasPrefix(leader.log, r.log) {
 		// One round of KIP-320: truncate to the end of the leader's latest epoch that is not above the follower's.
 		end, _ := slices.BinarySearch(leader.log, r.log[len(r.log)-1]+1)
 		if end > 0 {
@@ -62,15 +74,15 @@ func (m *model) step(rng *rand.Rand) {
 			end = min(end, own)
 		}
 		r.log = r.log[:end]
-	default:
-		r.fetchOffset = len(r.log)
-		r.inSync = r.inSync || r.fetchOffset >= max(leader.highWatermark, m.epochStart)
-		if action > 10 { // otherwise the response is lost
-			r.log = append(r.log, leader.log[len(r.log):len(r.log)+rng.IntN(len(leader.log)-len(r.log)+1)]...)
-			r.highWatermark = min(leader.highWatermark, len(r.log))
-		}
+		return
 	}
+	r.fetchOffset = len(r.log)
+	r.inSync = r.inSync || r.fetchOffset >= max(leader.highWatermark, m.epochStart)
 	m.commit()
+	if n := rng.IntN(5); n > 0 { // otherwise the response is lost
+		r.log = append(r.log, leader.log[len(r.log):min(len(r.log)+n, len(leader.log))]...)
+		r.highWatermark = max(r.highWatermark, min(leader.highWatermark, len(r.log)))
+	}
 }
 
 func (m *model) commit() {
@@ -136,17 +148,20 @@ func TestRandomHistoriesKeepCommittedRecordsOrWarn(t *testing.T) {
 		source.Seed(seed, 19)
 		m = model{committed: m.committed[:0], replicas: m.replicas}
 		for i, r := range m.replicas {
-			m.replicas[i] = modelReplica{log: r.log[:0], inSync: true, checkpoint: -rng.IntN(2)}
+			m.replicas[i] = modelReplica{log: r.log[:0], inSync: true}
 		}
-		for range 5 + rng.IntN(50) {
+		for range 4 + rng.IntN(24) {
 			m.step(rng)
 		}
 		var all [3]located
 		for i := range all {
-			all[i] = located{m.replicas[i].report(), int32(i)}
+			r := &m.replicas[i]
+			r.checkpoint = min(rng.IntN(2*r.highWatermark+4)-1, r.highWatermark) // missing, lagging or current
+			all[i] = located{r.report(), int32(i)}
 		}
 		for lost := -1; lost < len(all); lost++ { // a single report leaves no choice
-			found = slices.DeleteFunc(append(found[:0], all[:]...), func(l located) bool { return int(l.broker) == lost })
+			found = append(found[:0], all[:]...)
+			found = slices.DeleteFunc(found, func(l located) bool { return int(l.broker) == lost })
 			if !slices.ContainsFunc(found, func(l located) bool { return m.replicas[l.broker].inSync }) {
 				continue
 			}
