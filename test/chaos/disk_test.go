@@ -126,13 +126,15 @@ func TestFullDisk(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400",
 		"log.initial.task.delay.ms=1", "offsets.topic.num.partitions=2",
-		"log.segment.delete.delay.ms=100", "log.dir.soft.limit.bytes=0", "log.dir.reserve.bytes=0")
+		"log.segment.delete.delay.ms=100", "log.dir.soft.limit.bytes=0", "log.dir.reserve.bytes=0",
+		"metadata.max.idle.interval.ms=0") // without a reserve, the deletion must fit into the metadata log's last page
 	n.data = filepath.Join(disk, "data")
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 2, 1, "logs", "ballast")
 	history := newHistory()
 	checker := newChecker(t, n, history, "logs")
+	checker.check("at the start", true) // creates the offsets topic while there is space
 	f := &filler{t: t, n: n, history: history}
 	other := &filler{t: t, n: n, history: newHistory()}
 	for i := range 128 {
