@@ -1,8 +1,10 @@
 package log
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -98,6 +100,31 @@ func TestLoweredRecoveryPointIsSavedBeforeAnAppend(t *testing.T) {
 	})
 	if got := x.append(exactly(100, ts0)); got.BaseOffset != 2 || saved > 2 {
 		t.Errorf("append at %d with %d on record as synced", got.BaseOffset, saved)
+	}
+}
+
+func TestRecoveryKeepsACopyOfDamagedFlushedData(t *testing.T) {
+	t.Parallel()
+	for recoveryPoint, copies := range map[int64]int{4: 1, 2: 0} {
+		x := newTester(t, Config{}).open(recoverFrom(0))
+		for range 4 {
+			x.append(exactly(100, ts0))
+		}
+		x.close()
+		data := x.file(logName(0))
+		data[250] ^= 1
+		x.put(logName(0), data)
+		x.open(recoverFrom(recoveryPoint)).close()
+		x.open()
+		entries, err := x.log.o.FS.ReadDir(x.dir)
+		for _, e := range entries {
+			if strings.Contains(e.Name(), ".corrupt-") && bytes.Equal(x.file(e.Name()), data) {
+				copies--
+			}
+		}
+		if err != nil || copies != 0 {
+			t.Errorf("recovery point %d: %d copies are missing: %v", recoveryPoint, copies, err)
+		}
 	}
 }
 

@@ -62,6 +62,8 @@ func Open(o Options) (*Log, error) {
 
 // loader holds the intermediate state of Open.
 type loader struct {
+	kept string // pattern of the files that keepCopies wrote
+
 	l      *Log
 	segs   []*segment
 	states []segmentState
@@ -144,6 +146,9 @@ func (d *loader) reportLoss() {
 		}
 		e.Cause += fmt.Sprintf("the log ends below its last %s, %d", c.name, c.offset)
 	}
+	if d.kept != "" {
+		e.Cause += "; flushed data was damaged, and the segments are kept as " + d.kept
+	}
 	if e.Cause != "" {
 		l.event(e)
 	}
@@ -199,7 +204,11 @@ func (d *loader) files() ([]int64, error) {
 
 // keepCorrupt renames a corrupt file so that it can be inspected later.
 func keepCorrupt(fsys vfs.FS, path string, now time.Time) error {
-	return fsys.Rename(path, fmt.Sprintf("%s.corrupt-%d", path, now.UnixMilli()))
+	return fsys.Rename(path, corruptName(path, now))
+}
+
+func corruptName(path string, now time.Time) string {
+	return fmt.Sprintf("%s.corrupt-%d", path, now.UnixMilli())
 }
 
 // openSegments opens all segments and loads the indexes of those that need no scan.
@@ -546,10 +555,34 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 	if st.size == size {
 		return 0, nil
 	}
+	// A crash cannot tear flushed data, so this is damage, and intact records that no other replica has may follow it.
+	if l.o.LogStart <= *expected && *expected < l.o.RecoveryPoint {
+		if err := d.keepCopies(i); err != nil {
+			return 0, err
+		}
+	}
 	if err := seg.file.Truncate(st.size); err != nil {
 		return 0, err
 	}
 	return size - st.size, seg.file.Sync()
+}
+
+// keepCopies durably copies the segments from index i on, which recovery is about to truncate or delete.
+func (d *loader) keepCopies(i int) error {
+	l, now := d.l, d.l.now()
+	for _, seg := range d.segs[i:] {
+		path := corruptName(l.path(logName(seg.base)), now)
+		size, err := seg.file.Size()
+		if err == nil {
+			err = copyFile(l.o.FS, seg.file, size, path)
+		}
+		if err != nil {
+			_ = l.o.FS.Remove(path) // the original is unchanged
+			return fmt.Errorf("keep a copy of a damaged segment: %w", err)
+		}
+	}
+	d.kept = corruptName("*.log", now)
+	return l.o.FS.SyncDir(l.o.Dir)
 }
 
 // scannedStep is the number of bytes between recovery progress updates.

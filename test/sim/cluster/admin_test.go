@@ -287,10 +287,16 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	req := kmsg.NewPtrDeleteRecordsRequest()
 	req.TimeoutMillis = 700
 	p := kmsg.NewDeleteRecordsRequestTopicPartition()
-	p.Partition, p.Offset = int32(partition), -1
-	if one := a.w.replicaAt(to.leader, topic.id, p.Partition); one != nil && a.rng.IntN(3) == 0 {
-		p.Offset = one.Positions().HighWatermark - 1 // often inside a batch
+	one := a.w.replicaAt(to.leader, topic.id, int32(partition))
+	if one == nil {
+		return
 	}
+	// One below the high watermark is often inside a batch.
+	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
+	a.w.mu.Lock()
+	tp := topicPartition{k.name, p.Partition}
+	a.w.deletable[tp] = max(a.w.deletable[tp], p.Offset)
+	a.w.mu.Unlock()
 	t := kmsg.NewDeleteRecordsRequestTopic()
 	t.Topic, t.Partitions = k.name, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)

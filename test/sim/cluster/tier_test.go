@@ -408,16 +408,12 @@ func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found [
 	return found, err
 }
 
-// checkReplica checks that a replica has deleted only uploaded segments, and has moved its log start offset only for a
-// reason.
+// checkReplica checks that a replica has deleted only uploaded segments.
 func (r *remoteTier) checkReplica(p *partitionState, pos core.Positions) error {
 	l := r.log(p)
 	if pos.LocalLogStart > max(pos.LogStart, l.highest) {
 		return fmt.Errorf("the local log starts at %d, and the remote log has never ended above %d", pos.LocalLogStart,
 			l.highest)
-	}
-	if p.topic.name == "orders" && pos.LogStart > 0 {
-		return fmt.Errorf("the log starts at %d, and no record was deleted", pos.LogStart)
 	}
 	return nil
 }

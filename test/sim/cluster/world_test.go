@@ -46,6 +46,8 @@ type world struct {
 	err       error
 	ordered   map[uint64]bool // the idempotent producers
 	abandoned map[uint64]bool // records that their producers gave up
+	// deletable has the highest offset in a DeleteRecords request, by name, since the request has no topic ID.
+	deletable map[topicPartition]int64
 }
 
 const hostCount = 4
@@ -54,7 +56,7 @@ func newWorld(s scenario) *world {
 	w := &world{
 		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
 		history: &history{writes: map[uint64]*write{}}, quiet: make(chan struct{}), ordered: map[uint64]bool{},
-		abandoned: map[uint64]bool{},
+		abandoned: map[uint64]bool{}, deletable: map[topicPartition]int64{},
 	}
 	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
 	w.load, w.endLoad = context.WithCancel(context.Background())
