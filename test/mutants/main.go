@@ -45,6 +45,8 @@ var (
 	testFailure = regexp.MustCompile(`(?m)^(--- FAIL: \S+|panic: .*|fatal error: .*)`)
 )
 
+const clusterSim = "./test/sim/cluster"
+
 type mutant struct {
 	name     string
 	packages []string
@@ -153,6 +155,8 @@ func choose(all []mutant) (selected []mutant, _ error) {
 		selected = append(selected, all[i])
 	}
 	if *turn >= 0 {
+		// The cluster simulator needs a varying number of seeds, and up to ten minutes, for one mutant.
+		all = slices.DeleteFunc(all, func(m mutant) bool { return m.packages[0] == clusterSim })
 		// Neighbours use the same suite, so spreading the selection evens out the run time.
 		for i := range 3 {
 			selected = append(selected, all[(*turn+i*len(all)/3)%len(all)])
@@ -181,7 +185,7 @@ func (m mutant) check() error {
 	start := time.Now()
 	for _, pkg := range m.packages {
 		cmd := goTest("-overlay", m.overlay, "-timeout=5m", pkg) // some mutants make a test hang
-		if pkg == "./test/sim/cluster" {
+		if pkg == clusterSim {
 			// The default seeds are too few for rare faults. -failfast stops at the first failing seed.
 			cmd = goTest("-overlay", m.overlay, "-timeout=1h", "-run=^TestClusterSim$", pkg)
 			cmd.Env = append(cmd.Env, "SEEDS=200")
