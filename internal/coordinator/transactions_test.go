@@ -193,7 +193,9 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 		if got := stateOf(t, tx, "refused"); got != "PrepareCommit" {
 			t.Errorf("rejected: %s", got)
 		}
+		l.mu.Lock()
 		l.result = func(int32, Marker) []MarkerOutcome { return []MarkerOutcome{MarkerSuperseded} }
+		l.mu.Unlock()
 		mustAddAndEnd(t, tx, "ended before", mustInit(t, tx, "ended before"), both()[0])
 		synctest.Wait()
 		if got := stateOf(t, tx, "ended before"); got != "CompleteCommit" {
