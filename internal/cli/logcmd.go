@@ -14,13 +14,13 @@ import (
 func newLog(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "log",
-		Short: "Dump and verify the files of a data directory",
+		Short: "Dump, verify and salvage the files of a data directory",
 		Example: `  stele log dump --records stele-data/orders-0
   stele log verify stele-data`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newLogDump(e), newLogVerify(e))
+	cmd.AddCommand(newLogDump(e), newLogVerify(e), newLogSalvage(e))
 	return cmd
 }
 
@@ -91,5 +91,65 @@ func (e *env) verify(ctx context.Context, dirs []string) error {
 			strings.Join(dirs, ", "))
 	}
 	e.printLine("%s, every invariant holds", display.Plural(view.Partitions, "partition"))
+	return nil
+}
+
+func newLogSalvage(e *env) *cobra.Command {
+	var execute bool
+	cmd := &cobra.Command{
+		Use:   "salvage PARTITION_DIR...",
+		Short: "Give up damaged batches that no replica or backup can restore",
+		Long: `Replace the damaged batches of a partition with batches without records, so that consumers,
+compaction, coordinators and crash recovery can pass them. Their records are lost. All other
+records keep their offsets, and no offset is assigned again. A copy of each damaged segment is
+kept as *.log.corrupt-*.
+
+This is the last resort: brokers repair damage from other replicas by themselves. Stop the node
+first. Without --execute the command only prints the offsets that would be lost, and the
+transactions that may be affected.`,
+		Example: `  stele log salvage stele-data/orders-0
+  stele log salvage stele-data/__consumer_offsets-7 --execute`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(_ *cobra.Command, dirs []string) error { return e.salvage(dirs, execute) },
+	}
+	cmd.Flags().BoolVar(&execute, "execute", false, "rewrite the damaged segments")
+	return cmd
+}
+
+func (e *env) salvage(dirs []string, execute bool) error {
+	verb := "would lose"
+	if execute {
+		verb = "lost"
+	}
+	all := []inspect.Loss{}
+	for _, dir := range dirs {
+		e.printLine("scanning %s", dir)
+		losses, err := inspect.Salvage(dir, execute)
+		for _, l := range losses {
+			if l.To > l.From {
+				e.printLine("%s: %s offsets %d to %d (%d bytes)", l.File, verb, l.From, l.To-1, l.Bytes)
+			} else {
+				e.printLine("%s: %d invalid bytes before offset %d hold no record", l.File, l.Bytes, l.To)
+			}
+			for _, note := range l.Notes {
+				e.printLine("  %s", note)
+			}
+			if execute {
+				e.printLine("  the damaged segment is kept as %s", l.Original)
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("log salvage: %w", err)
+		}
+		all = append(all, losses...)
+	}
+	switch {
+	case e.output == "json":
+		return e.json(map[string]any{"executed": execute, "losses": all})
+	case len(all) == 0:
+		e.printLine("no flushed batch is damaged")
+	case !execute:
+		e.printLine("nothing was changed; add --execute to give up these batches")
+	}
 	return nil
 }

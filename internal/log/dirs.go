@@ -484,6 +484,9 @@ func (d *Dirs) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, path 
 
 // Place reserves a directory for a new log. Call Create on it exactly once.
 type Place struct {
+	// LastCopy becomes Options.LastCopy, for a log that exists but that Load could not open.
+	LastCopy bool
+
 	d   *Dirs
 	ld  *logDir
 	err error // why no directory was chosen
@@ -493,7 +496,7 @@ type Place struct {
 // deterministically.
 func (d *Dirs) Place(path string) *Place {
 	ld, err := d.choose(path)
-	return &Place{d, ld, err}
+	return &Place{d: d, ld: ld, err: err}
 }
 
 // Create is like Dirs.Create, in the reserved directory.
@@ -540,8 +543,9 @@ func (p *Place) create(
 			}
 		}
 	}
-	l, err = Open(d.options(ld, tp, dir, topicID, c))
-	if err != nil {
+	o := d.options(ld, tp, dir, topicID, c)
+	o.LastCopy = p.LastCopy
+	if l, err = Open(o); err != nil {
 		return nil, false, d.reportOpen(ld, err)
 	}
 	if other, ok := d.add(ld, l); !ok {

@@ -30,6 +30,8 @@ type Verdict struct {
 	// Keep is set if the partition is assigned to this broker. Otherwise the directory is renamed -stray.
 	Keep   bool
 	Config Config
+	// LastCopy becomes Options.LastCopy.
+	LastCopy bool
 	// Unusable, if not nil, prevents a kept log from being opened. Its files and checkpoints are preserved.
 	Unusable error
 	// Reason explains why Keep is false.
@@ -222,7 +224,7 @@ func (d *Dirs) loadDir(
 		return tp, v.Unusable
 	}
 	o := d.options(ld, tp, path, id, v.Config)
-	o.identified = unreadable == nil
+	o.identified, o.LastCopy = unreadable == nil, v.LastCopy
 	l, err := Open(o)
 	if err != nil {
 		ld.mu.Lock()

@@ -508,6 +508,13 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 		if b.BaseOffset() < *expected || b.LastOffset() < b.BaseOffset() {
 			break
 		}
+		if b.BaseOffset() > *expected {
+			if following, err := s.peek(); err != nil {
+				return 0, err
+			} else if jumps(b, following, *expected) {
+				break
+			}
+		}
 		if overflows(seg.base, b.LastOffset()) {
 			return 0, &overflowError{seg.base, b.LastOffset()}
 		}
@@ -555,9 +562,8 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 	if st.size == size {
 		return 0, nil
 	}
-	// A crash cannot tear flushed data, so this is damage, and intact records that no other replica has may follow it.
-	if l.o.LogStart <= *expected && *expected < l.o.RecoveryPoint {
-		if err := d.keepCopies(i); err != nil {
+	if max(*expected, l.o.LogStart) < l.o.RecoveryPoint { // a crash cannot tear flushed data
+		if err := d.protectFlushed(i, st.size, size, *expected); err != nil {
 			return 0, err
 		}
 	}
@@ -565,24 +571,6 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 		return 0, err
 	}
 	return size - st.size, seg.file.Sync()
-}
-
-// keepCopies durably copies the segments from index i on, which recovery is about to truncate or delete.
-func (d *loader) keepCopies(i int) error {
-	l, now := d.l, d.l.now()
-	for _, seg := range d.segs[i:] {
-		path := corruptName(l.path(logName(seg.base)), now)
-		size, err := seg.file.Size()
-		if err == nil {
-			err = copyFile(l.o.FS, seg.file, size, path)
-		}
-		if err != nil {
-			_ = l.o.FS.Remove(path) // the original is unchanged
-			return fmt.Errorf("keep a copy of a damaged segment: %w", err)
-		}
-	}
-	d.kept = corruptName("*.log", now)
-	return l.o.FS.SyncDir(l.o.Dir)
 }
 
 // scannedStep is the number of bytes between recovery progress updates.

@@ -65,8 +65,8 @@ func (l *Log) ReportUnrepaired(d Damage, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.event(Event{Kind: EventUnrepaired, From: d.From, To: d.To, Cause: fmt.Sprintf("%s: %v. Start the other "+
-		"replicas or restore the file from a backup; otherwise move consumers to offset %d, or delete the records "+
-		"below it", l.path(logName(d.Base)), cause, d.To)})
+		"replicas or restore the file from a backup; otherwise move consumers to offset %d, or give up the "+
+		"batches with stele log salvage", l.path(logName(d.Base)), cause, d.To)})
 }
 
 func (l *Log) savePositionsNow() error {

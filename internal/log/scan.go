@@ -116,6 +116,21 @@ func (s *batchScanner) next() (record.Batch, error) {
 	return b, nil
 }
 
+// peek returns the header of the next batch, unchecked, or nil at the end. It keeps the last batch valid.
+func (s *batchScanner) peek() (record.Batch, error) {
+	if s.w-s.r >= record.HeaderSize {
+		return s.buf[s.r : s.r+record.HeaderSize], nil
+	}
+	header := make(record.Batch, record.HeaderSize)
+	if n, err := s.file.ReadAt(header, s.pos); n < len(header) {
+		if err == io.EOF {
+			err = nil
+		}
+		return nil, err
+	}
+	return header, nil
+}
+
 // fill buffers at least n bytes from pos.
 func (s *batchScanner) fill(n int) error {
 	if s.w-s.r >= n {

@@ -68,7 +68,17 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	case !slices.Contains(state.Replicas, m.o.BrokerID):
 		return log.Verdict{Reason: "not a replica"}
 	}
-	return log.Verdict{Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: m.checkTier(img, tp.Topic)}
+	return log.Verdict{
+		Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: m.checkTier(img, tp.Topic),
+		LastCopy: m.hasLastCopy(state),
+	}
+}
+
+// hasLastCopy reports whether no other broker is known to have all committed records of a partition.
+func (m *Manager) hasLastCopy(state *metadata.Partition) bool {
+	return !slices.ContainsFunc(slices.Concat(state.ISR, state.ELR, state.LastKnownELR), func(id int32) bool {
+		return id != m.o.BrokerID
+	})
 }
 
 // Apply creates, deletes and reconfigures logs and changes roles to match img. delta is the change since the last
@@ -304,6 +314,7 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	// No log can exist yet if the replica has no directory assignment or the partition has never changed.
 	isNew := assigned == kafka.DirUnassigned || state.PartitionEpoch == 0
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
+	place.LastCopy = m.hasLastCopy(state)
 	l, err := place.Create(tp, t.ID, c.Log, isNew)
 	if err != nil {
 		return err

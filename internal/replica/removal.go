@@ -10,7 +10,9 @@ import (
 
 // errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
 // cannot be elected.
-var errRebuildInSync = errors.New("the replica must leave the ISR and the ELR before it can fetch its records again")
+var errRebuildInSync = errors.New("the replica must discard committed records to fetch them again, and waits until it " +
+	"has left the ISR and the ELR; if too few other replicas are in sync for that, lower the topic's " +
+	"min.insync.replicas until this one has caught up")
 
 // prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
 // missed tombstones or transaction markers that the source has removed, it is emptied. ok is false if the records no

@@ -44,12 +44,7 @@ func (c *cluster) makeDynamic() {
 }
 
 func (n *node) format(flags ...string) {
-	cmd := n.command()
-	at := slices.Index(cmd.Args, "serve")
-	cmd.Args = slices.Replace(cmd.Args, at, at+1, append([]string{"storage", "format"}, flags...)...)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		n.t.Fatalf("format: %v\n%s", err, out)
-	}
+	n.offline(append([]string{"storage", "format"}, flags...)...)
 }
 
 // mustNotStart starts the node and expects it to exit with an error that contains reason.

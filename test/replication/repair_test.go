@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // writeSegments writes 6 batches of 5 records to a new topic, each in a segment of its own, and returns the log.
@@ -115,5 +118,60 @@ func TestALeaderRepairsABatchThatAFollowerRejects(t *testing.T) {
 	c.led("t", 1, 1, 2, 3)
 	if got := c.equal("t", 35, 1, 2, 3); !bytes.Equal(got, want) {
 		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))
+	}
+}
+
+// The only replica is damaged in its active segment, and the broker crashes before anything can be done about it.
+func TestTheLastCopySurvivesACrashAndCanBeSalvaged(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, "log.scrub.bytes.per.second=0")
+	n := c.brokers[1]
+	c.create("t", []int32{1})
+	c.led("t", 1, 1)
+	for i := range 3 {
+		c.mustProduce(1, "t", -1, "v", 5*i, 5)
+	}
+	second := record.Batch(c.equal("t", 15, 1)).Length()
+	n.stop() // flushes the log
+	n.start()
+	c.led("t", 1, 1)
+	c.mustProduce(1, "t", -1, "v", 15, 5)
+	damaged := n.flip("t", 0, second+record.HeaderSize+6)
+	salvage := func(flags ...string) (string, error) {
+		args := append([]string{"log", "salvage", filepath.Dir(n.segment("t", 0))}, flags...)
+		out, err := exec.Command(harness.MustBinary(t), args...).CombinedOutput()
+		return string(out), err
+	}
+	if out, err := salvage("--execute"); err == nil || !strings.Contains(out, "stop it first") {
+		t.Fatalf("on a running node: %v: %s", err, out)
+	}
+	n.Kill()
+
+	n.start()
+	c.until("the log names the command", func() (bool, string) {
+		return len(n.Lines("t-0", "stele log salvage")) > 0, n.Log()
+	})
+	if _, err := c.produce(1, "t", -1, "w", 0, 1); err == nil {
+		t.Fatal("the partition accepted a record")
+	}
+	n.stop()
+	if out, err := salvage(); err != nil || !strings.Contains(out, "would lose offsets 5 to 9") {
+		t.Fatalf("dry run: %v: %s", err, out)
+	}
+	if kept, err := os.ReadFile(n.segment("t", 0)); !bytes.Equal(kept, damaged) {
+		t.Fatalf("the last copy was changed: %v", err)
+	}
+	if out, err := salvage("--execute"); err != nil || !strings.Contains(out, "lost offsets 5 to 9") {
+		t.Fatalf("%v: %s", err, out)
+	}
+
+	n.start()
+	c.led("t", 1, 1)
+	c.mustProduce(1, "t", -1, "v", 20, 5)
+	records := values(t, c.equal("t", 25, 1))
+	for offset := range int64(25) {
+		if got, ok := records[offset]; ok != (offset < 5 || offset > 9) || ok && got != fmt.Sprint("v", offset) {
+			t.Errorf("offset %d has %q", offset, got)
+		}
 	}
 }

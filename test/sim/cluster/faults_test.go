@@ -37,6 +37,9 @@ func (w *world) plan() []fault {
 		if w.tiering && p.rng.IntN(10) == 0 {
 			p.breakStore()
 		}
+		if !w.lossless && p.rng.IntN(100) == 0 {
+			p.divergeLogs()
+		}
 	}
 	return p.faults
 }
@@ -142,6 +145,39 @@ func (p *planner) crash(kind string, hosts ...*host) {
 			}
 			h.crash(l, loss, off, pause)
 		}), "node %d for %s, loss %d, machine off %v", h.id, pause, loss, off)
+	}
+}
+
+// divergeLogs stalls replication while the hosts crash in turn. Unclean elections then give the replicas of a partition
+// several leader epochs that the others do not know, and records that only the remote tier and one replica have.
+func (p *planner) divergeLogs() {
+	const rounds, round = 5, 9 * time.Second
+	p.add("stalled replication", func() {
+		for at := time.Duration(0); at < rounds*round; at += 250 * time.Millisecond { // also of restarted processes
+			p.after(at, func() { p.lagAll(2 * round) })
+		}
+		p.after(rounds*round, func() { p.lagAll(0) })
+	}, "for %s", rounds*round)
+	pair := p.rng.Perm(len(p.hosts))[:2]
+	for i := range rounds {
+		if p.now += round; p.now >= faultTime {
+			return
+		}
+		h := p.hosts[pair[i%2]]
+		pause := p.takeDown(h, round-2*time.Second)
+		p.add("crash", running(h, func(l *process) { h.crash(l, vfs.LoseNothing, false, pause) }),
+			"node %d for %s", h.id, pause)
+	}
+}
+
+func (w *world) lagAll(by time.Duration) {
+	select {
+	case <-w.quiet:
+		return
+	default:
+	}
+	for _, h := range w.hosts {
+		running(h, func(l *process) { l.lagging.Store(int64(by)) })()
 	}
 }
 
