@@ -70,7 +70,10 @@ func TestSecuredClusterSurvivesDisasters(t *testing.T) {
 	for _, n := range c.nodes[1:] {
 		n.format("--add-scram", "SCRAM-SHA-256=[name=node,password=node-secret]")
 	}
-	c.start()
+	for _, n := range c.nodes {
+		n.start()
+	}
+	c.settled("with one voter")
 	for _, n := range c.nodes[1:] {
 		c.command([]string{"cluster", "voters", "add", n.host + ":9093"})
 	}
