@@ -37,7 +37,7 @@ func (w *world) plan() []fault {
 		if w.tiering && p.rng.IntN(10) == 0 {
 			p.breakStore()
 		}
-		if !w.lossless && p.rng.IntN(100) == 0 {
+		if n := p.rng.IntN(100); !w.lossless && (n == 0 || w.tiering && n < 3) {
 			p.divergeLogs()
 		}
 	}
