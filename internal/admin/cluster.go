@@ -39,7 +39,6 @@ type QuorumMember struct {
 	LogEndOffset int64  `json:"logEndOffset"`
 	Lag          int64  `json:"lag"`
 	LastFetch    string `json:"lastFetch,omitempty"`
-	lastFetch    int64  // in milliseconds
 }
 
 // Cluster is an overview of brokers, quorum, partitions, disks and features. Unknown numbers are -1.
@@ -56,11 +55,15 @@ type Cluster struct {
 	UnderISR      int            `json:"underReplicatedPartitions"`
 	LogDirs       []LogDir       `json:"logDirs"`
 	Features      []Feature      `json:"features"`
+	// LeaderlessNames has up to maxLeaderlessNames of the partitions without a leader, such as orders-3.
+	LeaderlessNames []string `json:"leaderless,omitempty"`
 	// Missing lists the parts that could not be queried, with the reasons.
 	Missing []string `json:"missing"`
 	// Warnings name the internal topics that have too few replicas, with the command that repairs each.
 	Warnings []string `json:"warnings,omitempty"`
 }
+
+const maxLeaderlessNames = 50
 
 // Feature is a feature's finalized level (0 if none) and the range that the queried node supports. A level outside the
 // range was finalized by Apache Kafka before a takeover.
@@ -153,7 +156,9 @@ func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
 		for _, p := range topic.Partitions {
 			replicas = min(replicas, len(p.Replicas))
 			if p.Leader < 0 {
-				view.Leaderless++
+				if view.Leaderless++; view.Leaderless <= maxLeaderlessNames {
+					view.LeaderlessNames = append(view.LeaderlessNames, fmt.Sprintf("%s-%d", name, p.Partition))
+				}
 			}
 			if len(p.ISR) < len(p.Replicas) {
 				view.UnderISR++
@@ -246,7 +251,6 @@ func (v *Cluster) addQuorum(role string, r kmsg.DescribeQuorumResponseTopicParti
 		member.Lag = max(v.HighWatermark-r.LogEndOffset, 0)
 	}
 	if r.LastFetchTimestamp >= 0 {
-		member.lastFetch = r.LastFetchTimestamp
 		member.LastFetch = time.UnixMilli(r.LastFetchTimestamp).Format(time.RFC3339)
 	}
 	v.Quorum = append(v.Quorum, member)

@@ -7,7 +7,7 @@
 // missing.
 //
 // Functions may query brokers concurrently, but wait for their goroutines before they return. Dialer is safe for
-// concurrent use and has the only long-lived lock; EventReader, Explainer and Reassigner are not.
+// concurrent use; EventReader, Explainer and Reassigner are not. Direct documents its own rules.
 //
 // Start reading at DescribeCluster for a typical query, Explainer for diagnosis, and Reassigner for reassignment.
 package admin

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -22,7 +21,7 @@ func newCluster(e *env) *cobra.Command {
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newClusterDescribe(e), newClusterBrokers(e), newClusterQuorum(e), newClusterFeatures(e),
-		newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e), newClusterHealth(e))
+		newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e))
 	return cmd
 }
 
@@ -44,51 +43,6 @@ func newClusterDescribe(e *env) *cobra.Command {
 	}
 }
 
-// healthProgressInterval is the least time between two progress lines of cluster health.
-const healthProgressInterval = 5 * time.Second
-
-func newClusterHealth(e *env) *cobra.Command {
-	var o admin.HealthOptions
-	cmd := &cobra.Command{
-		Use:   "health",
-		Short: "Wait until all voters, brokers and replicas are in sync",
-		Long: `Wait until every voter follows the active controller, every registered broker is running, and
-every partition has a leader and a full ISR. The exit status is 1 if that takes longer than
---wait. Run it before you stop a node. Only topics that you may describe are checked.`,
-		Example: "  stele cluster health\n  stele cluster health --wait 10m --brokers 3",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, _, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(admin.QueryTimeout/2))
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			shown := time.Now()
-			o.Progress = func(problems []string) {
-				if time.Since(shown) >= healthProgressInterval {
-					shown = time.Now()
-					fmt.Fprintf(e.err, "waiting: %s\n", display.OneLine(strings.Join(problems, "; ")))
-				}
-			}
-			problems, err := admin.WaitHealthy(cmd.Context(), client, e.controllerAccess(), o)
-			if err == nil && e.output == "json" {
-				err = e.json(map[string]any{"healthy": len(problems) == 0, "problems": problems})
-			}
-			if err != nil {
-				return err
-			}
-			if len(problems) > 0 {
-				return fmt.Errorf("the cluster is not healthy: %s", strings.Join(problems, "; "))
-			}
-			e.printLine("the cluster is healthy")
-			return nil
-		},
-	}
-	cmd.Flags().DurationVar(&o.Wait, "wait", 5*time.Second, "how long the cluster may take to become healthy")
-	cmd.Flags().IntVar(&o.Brokers, "brokers", 0, "also wait until this many brokers are running")
-	return cmd
-}
-
 func (e *env) showCluster(view admin.Cluster) error {
 	e.missing = append(e.missing, view.Missing...)
 	for _, warning := range view.Warnings {
@@ -101,6 +55,12 @@ func (e *env) showCluster(view admin.Cluster) error {
 	if view.Topics >= 0 {
 		e.printLine("topics %d, partitions %d, without leader %d, under-replicated %d", view.Topics, view.Partitions,
 			view.Leaderless, view.UnderISR)
+	}
+	if names := strings.Join(view.LeaderlessNames, " "); names != "" {
+		if more := view.Leaderless - len(view.LeaderlessNames); more > 0 {
+			names += fmt.Sprintf(" and %d more", more)
+		}
+		e.printLine("without leader: %s; `stele doctor` shows why", names)
 	}
 	brokers := table{header: []string{"BROKER", "ADDRESS", "RACK", "STATE"}}
 	for _, b := range view.Brokers {

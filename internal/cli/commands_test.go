@@ -388,7 +388,7 @@ func TestHTTP(t *testing.T) {
 		`stele_topic_records_in_total{topic="t-http"} 1`, `stele_topic_bytes_in_total{topic="t-http"} `,
 		"stele_records_in_total ", "stele_fetch_sessions ", "stele_group_offsets ", "stele_cluster_topics ",
 		`stele_cluster_brokers{state="active"} 1`, `stele_cluster_brokers{state="fenced"} 0`,
-		"stele_cluster_leaderless_partitions 0", "stele_topics_shown ", `stele_leader_changes_total{role="leader"}`,
+		"stele_offline_partitions 0", "stele_topics_shown ", `stele_leader_changes_total{role="leader"}`,
 		`stele_log_events_total{event="log_truncated"}`, "stele_log_dir_online{", "stele_active_controller 1",
 		"stele_broker_state{", "go_goroutines ", "stele_leaders ",
 	} {

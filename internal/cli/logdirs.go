@@ -60,6 +60,9 @@ func diskTable(views []admin.LogDir) table {
 			for _, g := range r.Growing {
 				names = append(names, fmt.Sprintf("%s %s/s", g.Topic, display.Bytes(g.BytesPerSec)))
 			}
+			if r.OtherBytesPerSec > 0 {
+				names = append(names, fmt.Sprintf("(other files) %s/s", display.Bytes(r.OtherBytesPerSec)))
+			}
 			if len(names) > 0 {
 				growing = strings.Join(names, ", ")
 			}

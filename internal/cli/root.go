@@ -152,7 +152,7 @@ Start a node, then use any Kafka client, or the commands below:
 		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(
 		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e),
-		newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e), newQuorum(e),
+		newDoctor(e), newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e), newQuorum(e),
 		newUser(e), newACL(e), newToken(e), newProfile(e), newTier(e),
 	)
 	// Create the completion command early, so that an unknown shell is a usage error.

@@ -18,6 +18,7 @@ var coreDefs = []Def{
 	{Name: "delete.topic.enable", Type: Boolean, Default: new("true"), Doc: "Allow topic deletion."},
 	{Name: "http.listen", Type: String, Default: new("127.0.0.1:9644"), Doc: "Stele only: HTTP address for metrics, health checks and profiling; empty disables it."},
 	{Name: "ledger.topic.enable", Type: Boolean, Default: new("true"), Doc: "Stele only: store this broker's events in the internal topic __stele_events. If false, `stele events` shows only the events in memory."},
+	{Name: "metrics.max.lag.series", Type: Int, Default: new("1000"), Check: atLeast(0), Doc: "Stele only: maximum number of pairs of group and topic with lag series in this broker's /metrics, furthest behind first. 0 disables the measurement of lag."},
 	{Name: "metrics.max.topics", Type: Int, Default: new("500"), Check: atLeast(0), Doc: "Stele only: maximum number of topics with per-topic series in /metrics, busiest first. Totals always cover all topics."},
 	{Name: "initial.broker.registration.timeout.ms", Type: Int, Default: new("60000"), Check: atLeast(1), Doc: "Time to register with the controller before the process exits. On a combined node, it starts when the quorum has a leader."},
 	{Name: "leader.imbalance.check.interval.seconds", Type: Long, Default: new("300"), Check: atLeast(1), Doc: "Interval between checks for partitions not led by their preferred replica."},

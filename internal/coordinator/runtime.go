@@ -309,6 +309,23 @@ func (r *Runtime) Stats(ctx context.Context) (sum group.Stats, loaded int) {
 	return sum, loaded
 }
 
+// Commits returns up to limit offsets of the loaded shards, and the number of omitted ones; see group.Shard.Commits.
+func (r *Runtime) Commits(ctx context.Context, limit int) (commits []group.Commit, omitted int) {
+	type part struct {
+		commits []group.Commit
+		omitted int
+	}
+	for _, one := range r.all() {
+		left := limit - len(commits)
+		p, _ := read(ctx, one, func(s *group.Shard, _ time.Time) (p part) { // an unavailable shard has none
+			p.commits, p.omitted = s.Commits(left)
+			return p
+		})
+		commits, omitted = append(commits, p.commits...), omitted+p.omitted
+	}
+	return commits, omitted
+}
+
 // DeleteGroup deletes one group.
 func (r *Runtime) DeleteGroup(ctx context.Context, groupID string) (*group.DeleteReply, error) {
 	return call[*group.DeleteReply](ctx, r.host, groupID,

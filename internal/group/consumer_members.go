@@ -34,7 +34,8 @@ type softConsumer struct {
 // memberTimers holds the timers of one consumer group member.
 type memberTimers struct {
 	session, rebalance timer
-	join, sync         timer // classic-protocol members only
+	join, sync         timer     // classic-protocol members only
+	committedAt        time.Time // only for events
 }
 
 func (s *Shard) softConsumer(group string) *softConsumer {
@@ -211,6 +212,10 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 	for _, id := range members {
 		if m, ok := g.members.Get(id); ok {
 			actor = ledger.Client(m.ClientID, m.ClientHost)
+			why := why
+			if at := s.commitTime(g.id, id); at != nil && why.reason == ledger.LeaveRequested {
+				why = why.lastCommit(*at, now)
+			}
 			noteLeft(fx, g.id, id, actor, millis(m.RebalanceTimeoutMs), why)
 		}
 	}

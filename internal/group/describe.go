@@ -171,6 +171,27 @@ func (s *Shard) Stats() Stats {
 	return st
 }
 
+// A Commit is a group's offset in one partition.
+type Commit struct {
+	Group string
+	kafka.TopicPartition
+	Offset int64
+}
+
+// Commits returns the newest offsets of as many whole groups as fit into limit, and the number of omitted offsets.
+func (s *Shard) Commits(limit int) (commits []Commit, omitted int) {
+	for id, t := range s.replicated.offsets {
+		if len(commits)+len(t.Newest()) > limit {
+			omitted += len(t.Newest())
+			continue
+		}
+		for tp, entry := range t.Newest() {
+			commits = append(commits, Commit{id, tp, entry.Offset})
+		}
+	}
+	return commits, omitted
+}
+
 // DeleteGroup removes an Empty group with all its offsets, also those of open transactions, in one write.
 func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 	var fx Effects

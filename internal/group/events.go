@@ -17,6 +17,17 @@ type departure struct {
 	reason  ledger.Reason
 	cause   string
 	stalled time.Duration // longest time that the member may have held partitions without consuming
+	// sinceCommit is the time since the last commit of a member that requested to leave, in ms; nil if there was none.
+	// Most clients give no reason when they leave after a slow poll, so this is the evidence for it.
+	sinceCommit *int64
+}
+
+// lastCommit adds the time of the member's last commit, which is zero if there was none.
+func (d departure) lastCommit(at, now time.Time) departure {
+	if !at.IsZero() {
+		d.sinceCommit = new(max(0, now.Sub(at).Milliseconds()))
+	}
+	return d
 }
 
 // pollTimeoutReasons are the LeaveGroup reasons (KIP-800) with which the Java client and Stele's consumer report that
@@ -41,12 +52,12 @@ func removedByAdmin(clientReason *string) departure {
 
 func sessionExpired(timeout time.Duration) departure {
 	const cause = "no heartbeat within its session timeout of %v: the process died, paused or lost its connection"
-	return departure{ledger.SessionTimeout, fmt.Sprintf(cause, timeout), timeout}
+	return departure{reason: ledger.SessionTimeout, cause: fmt.Sprintf(cause, timeout), stalled: timeout}
 }
 
 func rebalanceTimedOut(action string, timeout time.Duration) departure {
 	const cause = "it did not %s within the rebalance timeout (max.poll.interval.ms) of %v"
-	return departure{ledger.PollTimeout, fmt.Sprintf(cause, action, timeout), timeout}
+	return departure{reason: ledger.PollTimeout, cause: fmt.Sprintf(cause, action, timeout), stalled: timeout}
 }
 
 func missedRebalance(timeout time.Duration) departure {
@@ -71,7 +82,10 @@ func noteJoined(fx *Effects, group, member string, client RequestContext, reason
 func noteLeft(fx *Effects, group, member, actor string, pollInterval time.Duration, why departure) {
 	fx.Notes = append(fx.Notes, ledger.Entry{
 		Group: group, Reason: why.reason, Cause: why.cause, Actor: actor,
-		Info: ledger.LeaveInfo{Member: member, MaxPollIntervalMs: pollInterval.Milliseconds(), Stalled: why.stalled},
+		Info: ledger.LeaveInfo{
+			Member: member, MaxPollIntervalMs: pollInterval.Milliseconds(), SinceCommitMs: why.sinceCommit,
+			Stalled: why.stalled,
+		},
 	})
 }
 
@@ -148,6 +162,17 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
 		emit(ledger.CommitWithoutEpoch, ledger.EpochlessCommitInfo{Offset: v.Offset})
 	}
+}
+
+// commitTime returns where the time of a member's last commit is kept, or nil if the member is unknown.
+func (s *Shard) commitTime(group, member string) *time.Time {
+	if g := s.soft.groups[group]; g != nil && g.byID[member] != nil {
+		return &g.byID[member].committedAt
+	}
+	if g := s.soft.consumers[group]; g != nil && g.timers[member] != nil {
+		return &g.timers[member].committedAt
+	}
+	return nil
 }
 
 func (s *Shard) actorOf(c committer) string {

@@ -27,7 +27,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 	}
 	g := s.group(now, req.Group)
 	if req.Version < 3 {
-		err := s.leave(g, req.MemberID, nil, nil, &fx)
+		err := s.leave(now, g, req.MemberID, nil, nil, &fx)
 		fx.ReplyAfterCommit(to, &LeaveReply{Err: err})
 		if err == nil {
 			s.memberGone(now, g, &fx)
@@ -37,7 +37,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 	reply := &LeaveReply{Members: make([]LeftMember, len(req.Members))}
 	left := false
 	for i, m := range req.Members {
-		err := s.leave(g, m.MemberID, m.InstanceID, m.Reason, &fx)
+		err := s.leave(now, g, m.MemberID, m.InstanceID, m.Reason, &fx)
 		reply.Members[i] = LeftMember{MemberID: m.MemberID, InstanceID: m.InstanceID, Err: err}
 		left = left || err == nil
 	}
@@ -49,7 +49,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 }
 
 // leave removes one member or pending member. An administrator may remove a static member by instance id alone.
-func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx *Effects) error {
+func (s *Shard) leave(now time.Time, g *classicGroup, id string, instanceID, reason *string, fx *Effects) error {
 	if g == nil {
 		return ErrUnknownMemberID
 	}
@@ -72,6 +72,6 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx
 	if err != nil {
 		return err
 	}
-	s.removeMember(g, m, leaveRequested(reason), fx)
+	s.removeMember(g, m, leaveRequested(reason).lastCommit(m.committedAt, now), fx)
 	return nil
 }

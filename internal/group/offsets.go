@@ -76,6 +76,9 @@ func (s *Shard) store(
 	now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic,
 ) *CommitReply {
 	groupErr := s.checkCommitter(now, c)
+	if at := s.commitTime(c.group, c.memberID); at != nil && groupErr == nil {
+		*at = now
+	}
 	// Each existing group has a share of the memory's reserve; groups that a commit would create have one in common.
 	client := ""
 	if c.generation >= 0 || s.replicated.hasOffsets(c.group) {

@@ -105,6 +105,7 @@ func (JoinInfo) describe(Reason) (Kind, Cost, string) { return MemberJoined, Cos
 type LeaveInfo struct {
 	Member            string        `detail:"member"`
 	MaxPollIntervalMs int64         `detail:"maxPollIntervalMs"`
+	SinceCommitMs     *int64        `detail:"sinceCommitMs,omit"` // nil if this coordinator saw no commit of the member
 	Stalled           time.Duration // longest time that the member may have held partitions without consuming
 }
 
@@ -238,6 +239,8 @@ type DiskSpace struct {
 	BytesPerSecond int64         `detail:"bytesPerSecond,omit"`
 	FullIn         time.Duration `detail:"fullIn,omit"`
 	Growing        []string      `detail:"growing,omit"` // the fastest-growing topics
+
+	OtherBytesPerSecond int64 `detail:"otherBytesPerSecond,omit"` // growth of files outside the directory's logs
 }
 
 func (DiskInfo) describe(Reason) (Kind, Cost, string) { return Disk, Cost{}, "" }
@@ -316,14 +319,16 @@ func details(payload reflect.Value) (attrs []slog.Attr) {
 	return attrs
 }
 
-// Decode returns the top-level integer and string fields of a stored event's payload. A missing integer is -1.
+// Decode returns the top-level integer and string fields of a stored event's payload. A missing integer is -1,
+// or nil for a pointer.
 func Decode[P Payload](e *Event) (payload P) {
 	for field, value := range reflect.ValueOf(&payload).Elem().Fields() {
 		text := e.Details[strings.TrimSuffix(field.Tag.Get("detail"), ",omit")]
 		if value.Kind() == reflect.String {
 			value.SetString(text)
+		} else if n, err := strconv.ParseInt(text, 10, 64); err == nil && value.Type() == reflect.TypeFor[*int64]() {
+			value.Set(reflect.ValueOf(&n))
 		} else if value.CanInt() {
-			n, err := strconv.ParseInt(text, 10, 64)
 			if err != nil {
 				n = -1
 			}

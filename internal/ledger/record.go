@@ -19,6 +19,8 @@ type Entry struct {
 	Actor  string // a Client or "controller"; empty for this node
 	Info   Payload
 
+	// Warning marks an event as a loss although its reason is usually routine. It does not change the log level.
+	Warning bool
 	// Quiet lowers the log line to debug level, for callers that limit their own log volume.
 	Quiet bool
 }
@@ -28,7 +30,7 @@ type Entry struct {
 func Record(logger *slog.Logger, entry Entry) {
 	e, attrs := entry.event()
 	// Coalesced warnings keep their level, because the log line is then the only record of a loss.
-	if h, ok := logger.Handler().(handler); ok && h.ledger.record(e) && !e.Warning {
+	if h, ok := logger.Handler().(handler); ok && h.ledger.record(e) && levels[entry.Reason] < slog.LevelWarn {
 		entry.Quiet = true
 	}
 	entry.log(logger, e, attrs)
@@ -43,7 +45,7 @@ func Log(logger *slog.Logger, entry Entry) {
 // event returns the stored form of the entry, and its details in field order.
 func (entry Entry) event() (Event, []slog.Attr) {
 	e := Event{
-		Time: time.Now().UTC(), Reason: entry.Reason, Warning: levels[entry.Reason] >= slog.LevelWarn,
+		Time: time.Now().UTC(), Reason: entry.Reason, Warning: entry.Warning || levels[entry.Reason] >= slog.LevelWarn,
 		Topic: clip(entry.Topic), Partition: -1, Group: clip(entry.Group),
 		Cause: clip(entry.Cause), Actor: clip(entry.Actor), Details: map[string]string{},
 	}

@@ -79,7 +79,9 @@ func (d *Dirs) reportDiskSpace(ld *logDir, before, level diskspace.Level) {
 		SoftLimitBytes: r.Limits.Soft, ReserveBytes: r.Limits.Reserve,
 		BytesPerSecond: int64(r.BytesPerSecond), FullIn: r.TimeLeft.Round(time.Second),
 	}
-	for _, g := range d.Growing(ld.path, 3) {
+	growing, other := AttributeGrowth(d.Growing(ld.path), r.BytesPerSecond)
+	space.OtherBytesPerSecond = int64(other)
+	for _, g := range growing {
 		space.Growing = append(space.Growing, g.Topic)
 	}
 	reasons := map[diskspace.Level]ledger.Reason{
@@ -120,8 +122,25 @@ func (d *Dirs) markSizes(now time.Time, first bool) {
 	}
 }
 
-// Growing returns up to limit of the fastest-growing topics in the directory at path.
-func (d *Dirs) Growing(path string, limit int) []TopicGrowth {
+// growingShown is the number of topics that AttributeGrowth returns at most.
+const growingShown = 5
+
+// AttributeGrowth explains a volume's fill rate by the result of Growing. If the topics cause less than half of it,
+// other is the remainder, and topics that cause less than a tenth are omitted. Rates are in bytes per second.
+func AttributeGrowth(growing []TopicGrowth, fillRate float64) (topics []TopicGrowth, other float64) {
+	other = fillRate
+	for _, g := range growing {
+		other -= g.BytesPerSecond
+	}
+	topics = growing[:min(len(growing), growingShown)]
+	if fillRate <= 0 || other < fillRate/2 {
+		return topics, 0
+	}
+	return slices.DeleteFunc(topics, func(g TopicGrowth) bool { return g.BytesPerSecond < fillRate/10 }), other
+}
+
+// Growing returns the topics that have grown in the directory at path, fastest first.
+func (d *Dirs) Growing(path string) []TopicGrowth {
 	d.growth.Lock()
 	defer d.growth.Unlock()
 	since, before := d.growth.markedBefore, true
@@ -157,7 +176,7 @@ func (d *Dirs) Growing(path string, limit int) []TopicGrowth {
 	slices.SortFunc(out, func(a, b TopicGrowth) int {
 		return cmp.Or(cmp.Compare(b.BytesPerSecond, a.BytesPerSecond), cmp.Compare(a.Topic, b.Topic))
 	})
-	return out[:min(len(out), limit)]
+	return out
 }
 
 // ReleaseBallast frees one slice of the directory's reserve file and reports whether there was one. The file is

@@ -211,7 +211,7 @@ func TestGrowingTopicsAreReported(t *testing.T) {
 	}
 	fill("slow", 1)
 	fill("fast", 10)
-	got := d.Growing("/a", 5)
+	got := d.Growing("/a")
 	if len(got) != 2 || got[0].Topic != "fast" || got[1].Topic != "slow" || got[0].BytesPerSecond < 20 {
 		t.Errorf("%+v", got)
 	}

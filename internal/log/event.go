@@ -50,6 +50,8 @@ type Event struct {
 	LeaderEpoch int32
 	Bytes       int64
 	Cause       string
+	// Committed is set if a truncation removed records below the high watermark.
+	Committed bool
 }
 
 func (e Event) String() string {
@@ -62,7 +64,7 @@ func (l *Log) report(e Event) {
 	change := ledger.LogChange{From: e.From, To: e.To, LeaderEpoch: e.LeaderEpoch, Bytes: e.Bytes}
 	record := func(reason ledger.Reason, info ledger.Payload) {
 		ledger.Record(l.o.Logger, ledger.Entry{
-			Topic: e.Topic, Partition: &e.Partition, Reason: reason, Cause: e.Cause, Info: info,
+			Topic: e.Topic, Partition: &e.Partition, Reason: reason, Cause: e.Cause, Info: info, Warning: e.Committed,
 		})
 	}
 	logAt := func(level slog.Level) {

@@ -38,6 +38,7 @@ type located struct {
 	base, last   int64
 	maxTimestamp int64
 	epoch        int32
+	control      bool
 }
 
 // readFailed wraps a read error and takes the directory offline, unless the process ran out of file descriptors.
@@ -110,6 +111,7 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 		if b.LastOffset() >= offset {
 			return located{
 				pos, b.Length(), b.BaseOffset(), b.LastOffset(), b.MaxTimestamp(), b.PartitionLeaderEpoch(),
+				b.IsControl(),
 			}, true, nil
 		}
 		pos += int64(b.Length())
@@ -189,6 +191,35 @@ func (s *segment) data(i int, first located, end int64, maxBytes int, minOneBatc
 type Found struct {
 	Offset, Timestamp int64
 	Epoch             int32 // leader epoch of the batch, or -1
+}
+
+// maxMarkersSkipped bounds the work of NextTimestamp.
+const maxMarkersSkipped = 32
+
+// NextTimestamp returns the largest timestamp (Unix ms) of the first local data batch with records in [offset, bound),
+// or -1 if that cannot be determined. found is false if the range has only transaction markers, or nothing.
+func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) {
+	offset = max(offset, v.LocalLogStartOffset)
+	for range maxMarkersSkipped {
+		if offset >= bound {
+			return -1, false
+		}
+		if v.usable() != nil {
+			break
+		}
+		i := v.list.find(offset)
+		switch b, ok, err := v.locate(i, offset); {
+		case err != nil, !ok && i+1 == len(v.list.segs):
+			return -1, true
+		case !ok: // compaction removed the rest of the segment
+			offset = v.list.segs[i+1].base
+		case b.control:
+			offset = b.last + 1
+		default:
+			return max(b.maxTimestamp, -1), b.base < bound
+		}
+	}
+	return -1, true
 }
 
 // TimestampAt returns the largest timestamp (Unix ms) of the local batch that contains offset, or -1 if there is none or

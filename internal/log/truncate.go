@@ -45,7 +45,7 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 	case offset < l.list.segs[0].base:
 		return l.startAt(min(offset, l.logStart), reason)
 	}
-	from, bytes := l.leo, l.sealedSize+l.active.size
+	from, bytes, committed := l.leo, l.sealedSize+l.active.size, l.cur.Load().HighWatermark
 	if err := l.truncateAt(offset, scrubbed); err != nil {
 		if _, inside := errors.AsType[*InsideDamageError](err); inside || err == errNotContiguous {
 			return err
@@ -57,6 +57,7 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 	}
 	l.event(Event{
 		Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size, Cause: reason,
+		Committed: l.leo < committed,
 	})
 	return nil
 }

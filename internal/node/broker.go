@@ -174,6 +174,8 @@ func (n *Node) startBroker() error {
 		LeaderlessLogs: n.replicas.LeaderlessLogs, OnCandidates: n.replicas.SetCandidates, Logger: n.logger,
 	})
 	n.startTransactions()
+	n.lag = broker.NewLagMonitor(n.broker, n.config.InterBrokerListener(), n.groups.Commits)
+	n.onStop(n.lag.Close)
 	n.image.Store(new(n.broker.Image))
 	n.broker.Start()
 	n.onStop(n.broker.Stop)

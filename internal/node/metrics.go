@@ -98,8 +98,8 @@ var (
 	metricAllPartitions = nodeMetrics.Gauge("stele_cluster_partitions",
 		"Partitions in the cluster. Reported by the active controller.",
 		"kafka.controller:type=KafkaController,name=GlobalPartitionCount")
-	metricLeaderless = nodeMetrics.Gauge("stele_cluster_leaderless_partitions",
-		"Partitions without a leader. Reported by the active controller.",
+	metricLeaderless = nodeMetrics.Gauge("stele_offline_partitions",
+		"Partitions of the whole cluster that have no leader. Reported by every broker and by the active controller.",
 		"kafka.controller:type=KafkaController,name=OfflinePartitionsCount")
 	metricNotPreferred = nodeMetrics.Gauge("stele_cluster_not_preferred_leaders",
 		"Partitions not led by their preferred replica. Reported by the active controller.",
@@ -120,7 +120,7 @@ var (
 		"kafka.server:type=ReplicaManager,name=PartitionCount")
 	metricLeaders = nodeMetrics.Gauge("stele_leaders", "Partitions led by this broker.",
 		"kafka.server:type=ReplicaManager,name=LeaderCount")
-	metricOffline = nodeMetrics.Gauge("stele_offline_partitions",
+	metricOffline = nodeMetrics.Gauge("stele_offline_replicas",
 		"Local replicas whose log or log directory has failed.",
 		"kafka.server:type=ReplicaManager,name=OfflineReplicaCount")
 	metricFailed = nodeMetrics.Gauge("stele_failed_partitions",
@@ -349,6 +349,9 @@ func (n *Node) collect(s telemetry.Sink) {
 		if status.Active {
 			active = 1
 			collectCluster(s, n.host.Committed())
+			if n.broker == nil {
+				collectLeaderless(s, n.host.Committed())
+			}
 		}
 		s.Value(metricController, active)
 		s.Value(metricHighWatermark, float64(status.HighWatermark))
@@ -359,6 +362,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		s.Value(metricBrokerEpoch, float64(n.broker.Epoch()))
 		s.Value(metricImageOffset, float64(n.broker.Image().Offset()))
 		s.Value(metricImageLag, n.broker.MetadataLag().Seconds())
+		collectLeaderless(s, n.broker.Image())
 		n.brokerAPI.Collect(s)
 		collectReplicas(s, n.replicas.Stats())
 		n.collectTraffic(s)
@@ -366,28 +370,37 @@ func (n *Node) collect(s telemetry.Sink) {
 		collectScrub(s, n.replicas.ScrubStats())
 		n.collectTier(s)
 		n.collectGroups(s)
+		n.collectLag(s)
 		n.collectTransactions(s)
 		n.collectCoordinators(s)
 	}
 }
 
+func collectLeaderless(s telemetry.Sink, img *metadata.Image) {
+	leaderless := 0
+	for _, topic := range img.Topics().All() {
+		for _, p := range topic.Partitions().All() {
+			if p.Leader == metadata.NoLeader {
+				leaderless++
+			}
+		}
+	}
+	s.Value(metricLeaderless, float64(leaderless))
+}
+
 // collectCluster reports the active controller's cluster-wide counts.
 func collectCluster(s telemetry.Sink, img *metadata.Image) {
-	partitions, leaderless, notPreferred := 0, 0, 0
+	partitions, notPreferred := 0, 0
 	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
 			partitions++
-			switch {
-			case p.Leader == metadata.NoLeader:
-				leaderless++
-			case p.Leader != p.Replicas[0]:
+			if p.Leader != metadata.NoLeader && p.Leader != p.Replicas[0] {
 				notPreferred++
 			}
 		}
 	}
 	s.Value(metricTopics, float64(img.Topics().Len()))
 	s.Value(metricAllPartitions, float64(partitions))
-	s.Value(metricLeaderless, float64(leaderless))
 	s.Value(metricNotPreferred, float64(notPreferred))
 	fenced := 0
 	for _, b := range img.Brokers().All() {

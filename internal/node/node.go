@@ -55,6 +55,7 @@ type Node struct {
 	groups           *coordinator.Runtime
 	txns             *coordinator.Transactions
 	txnChannel       *broker.TxnChannel
+	lag              *broker.LagMonitor
 	broker           *broker.Broker
 	failed           chan error
 	events           replica.Events
@@ -363,7 +364,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas,
 		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel, Tier: n.tier,
 		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
-		CheckSecurity: n.checkSecurityChange,
+		CheckSecurity: n.checkSecurityChange, Status: n.addStatus,
 	})
 	if n.config.Bool("ledger.topic.enable") {
 		n.startLedgerWriter()

@@ -257,11 +257,31 @@ func (n *Node) reloadListener(l *authn.Listener) {
 		info := ledger.SecurityInfo{Listener: l.Name(), Subject: c.Subject, Expires: c.NotAfter.Format(time.RFC3339)}
 		cause := fmt.Errorf("the certificate %s in the %s is valid until %s; replace the file, which is then reloaded",
 			c.Subject, c.Store, info.Expires)
-		if left := time.Until(c.NotAfter); left < 0 {
+		if time.Until(c.NotAfter) < 0 {
 			n.reportProblem(ledger.CertificateExpired, info, cause)
-		} else if left < min(expiryNotice, c.NotAfter.Sub(c.NotBefore)/5) {
+		} else if expiring(c) {
 			n.reportProblem(ledger.CertificateExpiring, info, cause)
 		}
+	}
+}
+
+// expiring reports whether a certificate has expired or expires soon; see expiryNotice.
+func expiring(c authn.Certificate) bool {
+	return time.Until(c.NotAfter) < min(expiryNotice, c.NotAfter.Sub(c.NotBefore)/5)
+}
+
+// addStatus adds the certificates and the controller's vote to a broker's status.
+func (n *Node) addStatus(status *wire.NodeStatus) {
+	for _, l := range n.security.listeners {
+		for _, c := range l.Certificates() {
+			if expiring(c) {
+				status.Expiring = append(status.Expiring,
+					wire.Certificate{Listener: l.Name(), Store: c.Store, Subject: c.Subject, NotAfter: c.NotAfter})
+			}
+		}
+	}
+	if n.host != nil && !n.host.Status().Voting {
+		status.WithoutVote = n.ownController()
 	}
 }
 

@@ -2,7 +2,9 @@ package replica
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -84,16 +86,25 @@ func isrCause(img *metadata.Image, was, is *core.Role) string {
 	return strings.Join(causes, "; ")
 }
 
-// recordClusterEvents records broker fencing and leaderless partitions, which the affected brokers cannot record
-// themselves. To avoid duplicates, only the unfenced broker with the lowest ID does so.
-func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta, changed []assignment) {
-	if own, ok := s.after.Broker(self); !ok || own.Fenced {
-		return
-	}
-	for id, b := range s.after.Brokers().All() {
-		if id < self && !b.Fenced {
-			return
+// recorder returns the broker that records cluster-wide events: the unfenced one with the lowest ID, preferably one
+// that is not shutting down, since that could lose them. stopping is set if all are shutting down.
+func recorder(img *metadata.Image) (id int32, stopping bool) {
+	id, stopping = -1, true
+	for candidate, b := range img.Brokers().All() {
+		if !b.Fenced && (id < 0 || stopping && !b.InControlledShutdown ||
+			stopping == b.InControlledShutdown && candidate < id) {
+			id, stopping = candidate, b.InControlledShutdown
 		}
+	}
+	return id, stopping
+}
+
+// recordClusterEvents records broker fencing and leaderless partitions, which the affected brokers cannot record
+// themselves. To avoid duplicates, only one broker does so.
+func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta, changed []assignment) {
+	id, stopping := recorder(s.after)
+	if id != self {
+		return
 	}
 	for id := range delta.Brokers {
 		was, known := s.before.Broker(id)
@@ -112,13 +123,18 @@ func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta
 			Info: ledger.BrokerInfo{Broker: id, BrokerEpoch: is.Epoch},
 		})
 	}
+	leaderless, first := 0, ""
 	for _, a := range changed {
 		if a.state.Leader != metadata.NoLeader {
 			continue
 		}
 		if was, ok := s.before.Partition(a.topic.Name, a.state.ID); ok && was.Leader != metadata.NoLeader {
 			_, cause := electionCause(s.before, s.after, a)
+			if leaderless++; leaderless == 1 {
+				first = fmt.Sprintf("%s-%d: %s", a.topic.Name, a.state.ID, cmp.Or(cause, "the leader is unavailable"))
+			}
 			ledger.Record(s.logger, ledger.Entry{
+				Quiet: true, Warning: !stopping, // stopping the last broker is not a fault
 				Topic: a.topic.Name, Partition: &a.state.ID, Reason: ledger.LeaderUnavailable, Actor: "controller",
 				Cause: cmp.Or(cause, "the leader is unavailable") + ", and no other replica is in sync",
 				Info: ledger.ElectionInfo{
@@ -127,5 +143,11 @@ func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta
 				},
 			})
 		}
+	}
+	if level := slog.LevelWarn; leaderless > 0 {
+		if stopping {
+			level = slog.LevelInfo
+		}
+		s.logger.Log(context.Background(), level, "partitions have no leader", "partitions", leaderless, "first", first)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -21,6 +22,8 @@ type LogDirDescription struct {
 	// fastest-growing topics.
 	DiskSpace *diskspace.Status
 	Growing   []log.TopicGrowth
+	// OtherGrowth is the fill rate in bytes per second that other files cause; see log.AttributeGrowth.
+	OtherGrowth float64
 	// Cordoned reports whether the directory is closed to new replicas (KIP-1066).
 	Cordoned bool
 	Replicas []ReplicaDescription
@@ -40,9 +43,6 @@ type ReplicaDescription struct {
 // LogDirs returns the paths of all log directories, in the form that MoveReplica accepts.
 func (m *Manager) LogDirs() []string { return append(m.o.Dirs.Online(), m.o.Dirs.Offline()...) }
 
-// growingShown is the maximum length of LogDirDescription.Growing.
-const growingShown = 5
-
 // DescribeLogDirs returns all log directories sorted by path, with replicas sorted by topic and partition.
 func (m *Manager) DescribeLogDirs() []LogDirDescription {
 	var out []LogDirDescription
@@ -55,7 +55,8 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 			}
 		}
 		if at := slices.IndexFunc(statuses, func(r diskspace.Status) bool { return r.Path == path }); at >= 0 {
-			d.DiskSpace, d.Growing = &statuses[at], m.o.Dirs.Growing(path, growingShown)
+			d.DiskSpace = &statuses[at]
+			d.Growing, d.OtherGrowth = log.AttributeGrowth(m.o.Dirs.Growing(path), d.DiskSpace.BytesPerSecond)
 		}
 		out = append(out, d)
 	}
@@ -102,6 +103,33 @@ func (p *Partition) ProducerStates() ([]log.ProducerState, error) {
 		return nil, err
 	}
 	return p.log().ProducerStates(), nil
+}
+
+// NextTimestamps calls yield with the result of log.View.NextTimestamp for each offset, and returns the log start
+// offset and the local log start offset. Records at or above bound or the high watermark are ignored.
+func (p *Partition) NextTimestamps(
+	offsets []int64, bound int64, yield func(timestamp int64, found bool),
+) (logStart, localStart int64) {
+	v := p.log().View()
+	defer v.Release()
+	for _, offset := range offsets {
+		yield(v.NextTimestamp(offset, min(bound, v.HighWatermark)))
+	}
+	return v.LogStartOffset, v.LocalLogStartOffset
+}
+
+// OldTransactions returns the led partitions with an open transaction that has been idle for longer than any
+// transaction's timeout.
+func (m *Manager) OldTransactions() (old []kafka.TopicPartition) {
+	for _, p := range m.partitions() {
+		if p.Err() != nil || p.Role().Kind != core.RoleLeader {
+			continue
+		}
+		if oldest, ok := p.log().OldestTxn(); ok && m.now().UnixMilli()-oldest > m.o.TxnMaxTimeout.Milliseconds() {
+			old = append(old, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
+		}
+	}
+	return old
 }
 
 // lateTxn is the grace period for a coordinator to abort a timed-out transaction.

@@ -141,6 +141,8 @@ func (s *roleChangeLogger) roleChange(was, is *core.Role, end int64, a assignmen
 	if entry.Reason == ledger.PartitionCreated {
 		s.created++
 		entry.Quiet = true
+	} else if is.Leader == metadata.NoLeader && entry.Reason == ledger.LeaderUnavailable {
+		entry.Quiet = true // recordClusterEvents logs one line for all of them
 	} else {
 		s.logged++
 		entry.Quiet = s.logged > applyLines

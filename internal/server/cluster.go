@@ -20,8 +20,8 @@ const (
 )
 
 // describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
-// tagged field wire.TagLedger, the state of tiered storage in wire.TagTier, and why partitions have no leader in
-// wire.TagRecovery.
+// tagged field wire.TagLedger, the state of tiered storage in wire.TagTier, why partitions have no leader in
+// wire.TagRecovery, and the node's health in wire.TagNodeStatus.
 func (a *brokerAPI) describeCluster(
 	r *network.Request, req *kmsg.DescribeClusterRequest,
 ) *kmsg.DescribeClusterResponse {
@@ -61,6 +61,9 @@ func (a *brokerAPI) describeCluster(
 		}
 		status, _ := json.Marshal(a.Replicas.RecoveryStatus(topic)) // cannot fail
 		resp.UnknownTags.Set(wire.TagRecovery, status)
+	}
+	if wire.NodeStatusField(&req.UnknownTags) != nil {
+		resp.UnknownTags.Set(wire.TagNodeStatus, a.nodeStatus(r))
 	}
 	image := a.image()
 	resp.ClusterID = a.ClusterID

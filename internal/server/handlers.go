@@ -36,6 +36,7 @@ type Node struct {
 	Now       func() time.Time // nil: time.Now
 
 	CheckSecurity SecurityCheck
+	Status        func(*wire.NodeStatus) // adds the state of the controller and the listeners; optional
 
 	SessionMemory int // bytes; max.incremental.fetch.session.cache.bytes
 }

@@ -84,8 +84,8 @@ func (a *brokerAPI) recordOutOfRange(r *network.Request, err error) {
 	}
 	ledger.Record(a.Logger, ledger.Entry{
 		Topic: out.Topic, Partition: &out.Partition, Reason: reason, Actor: eventActor(r),
-		Cause: fmt.Sprintf("offset %d %s", out.Requested, cause),
-		Info:  ledger.OutOfRangeInfo{Offset: out.Requested, LogStart: out.LogStart, LogEnd: out.LogEnd},
+		Cause: fmt.Sprintf("offset %d %s", out.Requested, cause), Warning: reason == ledger.BelowLogStart,
+		Info: ledger.OutOfRangeInfo{Offset: out.Requested, LogStart: out.LogStart, LogEnd: out.LogEnd},
 	})
 }
 

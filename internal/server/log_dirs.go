@@ -108,7 +108,8 @@ func diskSpaceOf(dir replica.LogDirDescription) *wire.DiskSpace {
 	}
 	out := &wire.DiskSpace{
 		Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve,
-		BytesPerSec: int64(r.BytesPerSecond),
+		BytesPerSec: int64(r.BytesPerSecond), ObservedSeconds: int64(r.Observed.Seconds()),
+		OtherBytesPerSec: int64(dir.OtherGrowth),
 	}
 	if r.HasTimeLeft {
 		out.SecondsLeft = new(int64(r.TimeLeft.Seconds()))

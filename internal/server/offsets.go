@@ -16,7 +16,7 @@ import (
 // listOffsets looks up offsets by timestamp, including special timestamps such as earliest and latest.
 //
 // Versions: v2 isolation level; v4 leader epochs; v5 OFFSET_NOT_AVAILABLE instead of LEADER_NOT_AVAILABLE; v7, v8, v9
-// and v11 add special timestamps.
+// and v11 add special timestamps. From v6, Stele also returns the timestamps at given offsets; see wire.LagQuery.
 func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{
 		ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version, Client: r.ConnID,
@@ -29,7 +29,7 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		if allowed[i] = authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
+		if allowed[i] = measuresLag(r, topic) || authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
 			continue
 		}
 		for k := range topic.Partitions {
@@ -48,7 +48,7 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 	}
 	listed := a.Replicas.ListOffsets(ctx, query)
 
-	resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
+	resp, lookups := req.ResponseKind().(*kmsg.ListOffsetsResponse), maxLagLookups
 	for i := range req.Topics {
 		topic := &req.Topics[i]
 		out := kmsg.NewListOffsetsResponseTopic()
@@ -66,6 +66,7 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 				if p.ErrorCode == kerr.OffsetNotAvailable.Code && req.Version < 5 {
 					p.ErrorCode = kerr.LeaderNotAvailable.Code
 				}
+				lookups -= a.addOffsetTimes(topic.Topic, &topic.Partitions[k], &p, lookups)
 			}
 			out.Partitions = append(out.Partitions, p)
 		}

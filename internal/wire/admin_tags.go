@@ -21,7 +21,11 @@ type DiskSpace struct {
 	Reserve     int64  `json:"reserveBytes"`
 	BytesPerSec int64  `json:"bytesPerSecond"`        // fill rate; 0 if unknown
 	SecondsLeft *int64 `json:"secondsLeft,omitempty"` // until writes are rejected; nil if the volume is not filling
-	// Growing lists the fastest-growing topics, fastest first.
+	// ObservedSeconds is the period over which the fill rate was measured.
+	ObservedSeconds int64 `json:"observedSeconds,omitempty"`
+	// OtherBytesPerSec is the part of the fill rate that the directory's logs do not explain, if it is at least half.
+	OtherBytesPerSec int64 `json:"otherBytesPerSecond,omitempty"`
+	// Growing lists the fastest-growing topics that contribute to the fill rate, fastest first.
 	Growing []TopicGrowth `json:"growing,omitempty"`
 }
 

@@ -60,8 +60,8 @@ func quorumLossWithStaleSurvivor(t *testing.T) {
 	h.start(1, 2, 3, 4, 5, 6)
 	const addVoters = `until stele cluster voters add 10.0.0.2:9093; do sleep 0.1; done
 until stele cluster voters add 10.0.0.3:9093; do sleep 0.1; done
-stele cluster health --wait 2m`
-	h.sh(`stele cluster health --wait 2m --brokers 3
+stele doctor --in-sync --wait 2m`
+	h.sh(`stele doctor --in-sync --wait 2m --brokers 3
 stele topic create orders --partitions 3
 stele topic create recreated
 ` + addVoters)
@@ -70,7 +70,7 @@ stele topic create recreated
 	r.write("orders", "moved")
 
 	h.kill(1)
-	h.sh("until stele cluster health --wait 0 2>&1 | grep 'voter 1 is down or behind'; do :; done")
+	h.sh("until stele doctor --in-sync 2>&1 | grep 'voter 1 is down or behind'; do :; done")
 	h.sh(`echo '{"version":1,"partitions":[{"topic":"moved","partition":0,"replicas":[5]}]}' > moves.json
 until stele config set --topic orders retention.ms=-1; do :; done
 stele partition reassign plan --reassignment-json-file moves.json --save plan.json
@@ -108,7 +108,7 @@ diff -r -x '*.tar' before node1/data`)
 	_, err := h.nodes[4].WaitReady(patience) // alone, so that it would be elected if it were eligible
 	h.check(err)
 	h.start(5, 6)
-	h.sh("stele cluster health --wait 2m --brokers 3")
+	h.sh("stele doctor --in-sync --wait 2m --brokers 3")
 	r.transact("audit")
 	r.verifyAfterRecovery(topics...)
 	checkGroup(h, r)
@@ -128,7 +128,7 @@ diff -r -x '*.tar' before node1/data`)
 
 	h.sh("ssh node2 stele quorum reset" + withConfig + "; ssh node3 stele quorum reset" + withConfig)
 	h.start(2, 3)
-	h.sh("stele cluster health --wait 2m --brokers 3\n" + addVoters)
+	h.sh("stele doctor --in-sync --wait 2m --brokers 3\n" + addVoters)
 	checkSurvives(h, r, 1)
 }
 
@@ -141,7 +141,7 @@ func quorumLossWithoutController(t *testing.T) {
 		h.configure(n, append(common, "process.roles=broker", "listeners=PLAINTEXT://10.0.0.$n:9092")...)
 	}
 	h.start(1, 2, 3)
-	h.sh("stele cluster health --wait 2m --brokers 2")
+	h.sh("stele doctor --in-sync --wait 2m --brokers 2")
 	r := newRecords(h)
 	r.createOn(2, "orders")
 	h.sh("stele config set --topic orders retention.ms=123456789012")
@@ -166,7 +166,7 @@ func quorumLossWithoutController(t *testing.T) {
 	}
 	h.start(1, 2)
 	h.awaitFailure(3, replaced)
-	h.sh("test -d " + onlyThere + "; stele cluster health --wait 2m")
+	h.sh("test -d " + onlyThere + "; stele doctor --in-sync --wait 2m")
 	r.verifyAfterRecovery("orders")
 	if out := h.sh("stele topic describe orders"); !strings.Contains(out, "123456789012") {
 		t.Errorf("the topic has lost its settings:\n%s", out)
@@ -179,7 +179,7 @@ func restoreBehindTheRemoteLog(t *testing.T) {
 	h.configure(1, combined, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+t.TempDir(),
 		"remote.log.manager.task.interval.ms=50", "log.initial.task.delay.ms=0")
 	h.start(1)
-	h.sh(`stele cluster health --wait 2m
+	h.sh(`stele doctor --in-sync --wait 2m
 stele topic create orders --config remote.storage.enable=true --config local.retention.ms=1`)
 	r := newRecords(h)
 	// A segment is deleted locally only after its upload.

@@ -45,7 +45,7 @@ func exampleCluster(t *testing.T, settings ...string) (*hosts, *records) {
 			"controller.quorum.voters=1@10.0.0.1:9093,2@10.0.0.2:9093,3@10.0.0.3:9093"}, settings...)...)
 	}
 	h.start(1, 2, 3)
-	h.sh("stele cluster health --wait 2m --brokers 3")
+	h.sh("stele doctor --in-sync --wait 2m --brokers 3")
 	return h, fill(h)
 }
 
@@ -55,7 +55,7 @@ func fill(h *hosts) *records {
 	r := newRecords(h)
 	r.write("orders")
 	h.sh(`stele consume orders --group billing --from earliest --stop-at-end > /dev/null
-stele cluster health --wait 2m`)
+stele doctor --in-sync --wait 2m`)
 	return r
 }
 
@@ -84,7 +84,7 @@ func rollingRestart(t *testing.T) {
 	r.verify()
 	checkGroup(h, r)
 	h.sh("ssh node2 sudo systemctl stop stele")
-	h.mustFail("stele cluster health --wait 0", "the cluster is not healthy")
+	h.mustFail("stele doctor --in-sync", "the cluster is not healthy")
 }
 
 func diskReplacement(t *testing.T) {
@@ -105,7 +105,7 @@ func growth(t *testing.T) {
 	// The controller of a single node is typically not reachable from other hosts.
 	h.configure(1, "listeners=PLAINTEXT://10.0.0.1:9092,CONTROLLER://127.0.0.1:0", "group.initial.rebalance.delay.ms=0")
 	h.start(1)
-	h.sh("stele cluster health --wait 2m")
+	h.sh("stele doctor --in-sync --wait 2m")
 	r := fill(h)
 	initTransactions := func() {
 		harness.Eventually(t, patience, 20*time.Millisecond, func() error {

@@ -74,6 +74,7 @@ var layers = []layer{
 	{"consumer", "record diagnose", 0},
 	{"clientconfig", "config security/authn consumer", 0},
 	{"admin", "record config wire ledger metadata tier consumer security security/acl", 0},
+	{"doctor", "admin config wire", 0},
 	{"node", "*", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},

@@ -57,6 +57,9 @@ var nodeProbes = []probe{
 		c.write(1, message{})
 		return !strings.Contains(c.get("/metrics"), `topic="t"`)
 	}},
+	{"metrics.max.lag.series=0", "http.listen=n1:9644", 1, func(c *cluster) bool {
+		return !strings.Contains(c.get("/metrics"), "stele_group_max_lag_seconds")
+	}},
 	{"ledger.topic.enable=true", "", 1, func(c *cluster) bool {
 		c.autoCreate("__stele_events")
 		return len(c.partitions("__stele_events")) > 0

@@ -122,6 +122,7 @@ type Status struct {
 	// seconds.
 	BytesPerSecond float64
 	HasRate        bool
+	Observed       time.Duration // the period over which the rate was measured
 	// TimeLeft forecasts the time until writes are rejected. It is valid if HasTimeLeft is set.
 	TimeLeft    time.Duration
 	HasTimeLeft bool
@@ -137,6 +138,7 @@ func (r *Monitor) Describe() (Status, bool) {
 	d := Status{Path: r.path, Level: r.policy.level, Total: r.total, Usable: max(0, r.free()), Limits: r.policy.limits,
 		Rejected: r.rejected.Load(), Throttled: time.Duration(r.throttle.Load())}
 	d.BytesPerSecond, d.HasRate = r.policy.fillRate()
+	d.Observed = r.policy.observed()
 	d.TimeLeft, d.HasTimeLeft = r.policy.timeLeft()
 	return d, r.known
 }

@@ -58,6 +58,8 @@ const (
 	// The Filling warning starts when the forecast drops below forecastNear and ends above forecastFar.
 	forecastNear = 6 * time.Hour
 	forecastFar  = 24 * time.Hour
+	// forecastHold is how long the warning outlasts its forecast, so that intermittent writes do not toggle it.
+	forecastHold = 10 * time.Minute
 	// forecastReach limits a forecast to this multiple of the observed period.
 	forecastReach = 72
 	// forecastStep and forecastSteps define the ten-minute sample window.
@@ -81,6 +83,7 @@ type policy struct {
 	wanted int64
 	past   []spaceSample // at least forecastStep apart, oldest first
 	newest spaceSample
+	warned spaceSample // the last sample whose forecast justified Filling
 }
 
 type spaceSample struct {
@@ -122,6 +125,8 @@ func (l *policy) settle(free int64) (changed bool) {
 			near = forecastFar
 		}
 		if left, ok := l.timeLeft(); ok && left < near {
+			l.level, l.warned = Filling, l.newest
+		} else if before == Filling && l.newest.at.Sub(l.warned.at) < forecastHold && free/2 < l.warned.free {
 			l.level = Filling
 		}
 	}
@@ -143,25 +148,39 @@ func (l *policy) rejects(n, free int64) bool {
 // fillRate returns the bytes consumed per second over the sample window, negative if space was freed. It returns false
 // while the window is too short.
 func (l *policy) fillRate() (perSecond float64, ok bool) {
-	if len(l.past) == 0 {
-		return 0, false
-	}
-	seen := l.newest.at.Sub(l.past[0].at)
+	seen := l.observed()
 	if seen < forecastStep {
 		return 0, false
 	}
 	return float64(l.past[0].free-l.newest.free) / seen.Seconds(), true
 }
 
-// timeLeft forecasts the time until the reserve is reached. It returns false if the volume is not filling or the
-// forecast exceeds forecastReach.
+// observed returns the length of the sample window.
+func (l *policy) observed() time.Duration {
+	if len(l.past) == 0 {
+		return 0
+	}
+	return l.newest.at.Sub(l.past[0].at)
+}
+
+// burst reports whether one interval between samples accounts for more than three quarters of the window's growth.
+func (l *policy) burst() bool {
+	largest := l.past[len(l.past)-1].free - l.newest.free
+	for i := 1; i < len(l.past); i++ {
+		largest = max(largest, l.past[i-1].free-l.past[i].free)
+	}
+	return float64(largest) > 0.75*float64(l.past[0].free-l.newest.free)
+}
+
+// timeLeft forecasts the time until the reserve is reached. It returns false if the volume is not filling steadily or
+// the forecast exceeds forecastReach.
 func (l *policy) timeLeft() (left time.Duration, ok bool) {
 	fillRate, ok := l.fillRate()
-	if !ok || fillRate <= 0 {
+	if !ok || fillRate <= 0 || l.burst() {
 		return 0, false
 	}
 	seconds := float64(max(0, l.newest.free-l.limits.Reserve)) / fillRate
-	if seconds > forecastReach*l.newest.at.Sub(l.past[0].at).Seconds() {
+	if seconds > forecastReach*l.observed().Seconds() {
 		return 0, false
 	}
 	return saturate.Seconds(seconds), true

@@ -47,8 +47,15 @@ func TestE072_disk_space_levels(t *testing.T) {
 		"constant": {{0, 5000, Plenty, unknown}, {60, 5000, Plenty, unknown}, {600, 5000, Plenty, unknown}},
 		"a burst is not believed before it has lasted": {{0, 1e6, Plenty, unknown}, {5, 1e6 - 500, Plenty, unknown},
 			{5, 1e6 - 1000, Plenty, unknown}}, // full in 9986 s, beyond the reach of a 10 s window
-		"filling": {{0, 9000, Plenty, unknown}, {10, 8990, Plenty, unknown}, {10, 8400, Filling, 266666666666},
+		"filling": {{0, 9000, Plenty, unknown}, {10, 8700, Plenty, unknown}, {10, 8400, Filling, 266666666666},
 			{10, 8400, Filling, 400 * time.Second}},
+		"one large file is not a trend": {{0, 9000, Plenty, unknown}, {10, 8990, Plenty, unknown},
+			{10, 5000, Plenty, unknown}, {10, 4990, Plenty, unknown}},
+		"intermittent writes do not toggle the warning": {{0, 9000, Plenty, unknown}, {10, 8700, Plenty, unknown},
+			{10, 8400, Filling, 266666666666}, {10, 9000, Filling, unknown}, {10, 8400, Filling, unknown},
+			{10, 9000, Filling, unknown}, {600, 9000, Plenty, unknown}},
+		"freeing much space ends the warning": {{0, 9000, Plenty, unknown}, {10, 8700, Plenty, unknown},
+			{10, 8400, Filling, 266666666666}, {10, 20000, Plenty, unknown}},
 		"slowly": {{0, 1e6, Plenty, unknown}, {600, 1e6 - 600, Plenty, unknown}}, // 11 days
 		"to the end and back": {{0, 9000, Plenty, unknown}, {1, 1001, Plenty, unknown}, {1, 1000, SoftLimit, unknown},
 			{1, 401, SoftLimit, unknown}, {1, 400, Reserve, unknown}, {1, 0, Reserve, unknown},
@@ -92,7 +99,7 @@ func TestPolicyDropsOldSamples(t *testing.T) {
 	if len(l.past) != forecastSteps || l.level != Filling {
 		t.Errorf("%d samples, %v", len(l.past), l.level)
 	}
-	for range 2 * forecastSteps {
+	for range 2*forecastSteps + 1 {
 		now = now.Add(forecastStep)
 		l.observe(now, Limits{}, 1<<41, free)
 	}

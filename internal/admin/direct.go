@@ -1,0 +1,361 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// StaleMetadata is the metadata lag above which a broker counts as cut off from the controller.
+const StaleMetadata = 5 * time.Second
+
+// Direct queries a whole cluster under a deadline, over connections of its own and without retries. A kgo.Client
+// cannot: it may wait for a hung broker to learn the addresses of the others.
+//
+// Call Connect, then Probe, then any queries concurrently, and finally Close. Quorum and Reassigning may run
+// concurrently with Probe.
+type Direct struct {
+	ClusterID string
+	Brokers   []Broker // including fenced ones, sorted by ID
+	// Bootstrap is the status of the broker that supplied the metadata; nil for Apache Kafka.
+	Bootstrap *wire.NodeStatus
+	Topics    []kmsg.MetadataResponseTopic // sorted by name
+
+	options    []kgo.Opt
+	seed       *kgo.Broker
+	controller *kgo.Broker // a second connection to the seed, for forwarded requests, which can block it
+	leaders    map[kafka.TopicPartition]int32
+	responsive map[int32]*kgo.Broker // unfenced brokers that passed Probe
+
+	mu      sync.Mutex // a leaf
+	clients []*kgo.Client
+}
+
+// Connect reads the brokers and topics from the first of the client's bootstrap servers to respond. If that one has
+// stale metadata, it waits up to patience for another.
+func Connect(ctx context.Context, client *kgo.Client, patience time.Duration) (*Direct, error) {
+	d := &Direct{options: client.Opts(), leaders: map[kafka.TopicPartition]int32{}}
+	seeds, _ := client.OptValue(kgo.SeedBrokers).([]string)
+	if err := d.bootstrap(ctx, seeds, patience); err != nil {
+		d.Close()
+		return nil, WrapError("describe the cluster", err)
+	}
+	resp, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, d.seed)
+	if err != nil {
+		d.Close()
+		return nil, WrapError("list topics", err)
+	}
+	d.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return t.Topic == nil })
+	slices.SortFunc(d.Topics, func(a, b kmsg.MetadataResponseTopic) int { return cmp.Compare(*a.Topic, *b.Topic) })
+	for _, t := range d.Topics {
+		for _, p := range t.Partitions {
+			d.leaders[kafka.TopicPartition{Topic: *t.Topic, Partition: p.Partition}] = p.Leader
+		}
+	}
+	return d, nil
+}
+
+// Close closes all connections.
+func (d *Direct) Close() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, client := range d.clients {
+		client.Close()
+	}
+}
+
+// open returns a handle that connects to addr on its first request.
+func (d *Direct) open(addr string) (*kgo.Broker, error) {
+	client, err := kgo.NewClient(append(slices.Clip(d.options), kgo.SeedBrokers(addr))...)
+	if err != nil {
+		return nil, err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.clients = append(d.clients, client)
+	return client.SeedBrokers()[0], nil
+}
+
+// greeting is the result of the first request to an address.
+type greeting struct {
+	addr    string
+	conn    *kgo.Broker
+	cluster *kmsg.DescribeClusterResponse
+	status  *wire.NodeStatus
+	err     error
+}
+
+func (d *Direct) greet(ctx context.Context, addr string) (g greeting) {
+	g.addr = addr
+	if g.conn, g.err = d.open(addr); g.err != nil {
+		return g
+	}
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.IncludeFencedBrokers = true
+	req.UnknownTags.Set(wire.TagNodeStatus, []byte{1})
+	if g.cluster, g.err = req.RequestWith(ctx, g.conn); g.err != nil {
+		return g
+	}
+	g.err = kerr.ErrorForCode(g.cluster.ErrorCode)
+	if field := wire.NodeStatusField(&g.cluster.UnknownTags); field != nil && g.err == nil {
+		g.err = json.Unmarshal(field, &g.status)
+	}
+	return g
+}
+
+func (d *Direct) bootstrap(ctx context.Context, seeds []string, patience time.Duration) (err error) {
+	racing, cancel := context.WithCancel(ctx)
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer cancel()
+	results := make(chan greeting, len(seeds))
+	for _, addr := range seeds {
+		all.Go(func() { results <- d.greet(racing, addr) })
+	}
+	var best *greeting
+	failure := errors.New("no bootstrap server")
+	for i := range seeds {
+		g := <-results
+		if g.err != nil {
+			if i == 0 {
+				failure = g.err
+			}
+			continue
+		}
+		if g.status == nil || g.status.MetadataLagMs < StaleMetadata.Milliseconds() {
+			best = &g
+			break
+		}
+		if best == nil {
+			best = &g
+			all.Go(func() {
+				select {
+				case <-time.After(patience):
+					cancel()
+				case <-racing.Done():
+				}
+			})
+		}
+	}
+	if best == nil {
+		return failure
+	}
+	d.ClusterID, d.Bootstrap, d.seed = best.cluster.ClusterID, best.status, best.conn
+	for _, b := range best.cluster.Brokers {
+		d.Brokers = append(d.Brokers, Broker{b.NodeID, b.Host, b.Port, stringOrEmpty(b.Rack), b.IsFenced})
+	}
+	slices.SortFunc(d.Brokers, func(a, b Broker) int { return cmp.Compare(a.Broker, b.Broker) })
+	d.controller, err = d.open(best.addr)
+	return err
+}
+
+// ErrWrongBroker means that an advertised address leads to another broker.
+var ErrWrongBroker = errors.New("another broker responds there")
+
+// Probe is the result of contacting a broker at its advertised address.
+type Probe struct {
+	Broker
+	Err    error
+	Status *wire.NodeStatus // nil on an error, and for Apache Kafka
+}
+
+// Problem describes Err in a few words.
+func (p Probe) Problem() string { return describeDialError(p.Err) }
+
+// Probe contacts every registered broker, and returns when all have responded or ctx ends. Later queries skip the
+// brokers that failed.
+func (d *Direct) Probe(ctx context.Context) []Probe {
+	greetings := make([]greeting, len(d.Brokers))
+	var all sync.WaitGroup
+	for i, b := range d.Brokers {
+		all.Go(func() { greetings[i] = d.greet(ctx, b.Address()) })
+	}
+	all.Wait()
+	probes := make([]Probe, len(d.Brokers))
+	d.responsive = map[int32]*kgo.Broker{}
+	for i, g := range greetings {
+		p := &probes[i]
+		switch p.Broker = d.Brokers[i]; {
+		case g.err != nil:
+			p.Err = g.err
+		case g.cluster.ClusterID != d.ClusterID:
+			p.Err = fmt.Errorf("%w, of cluster %s", ErrWrongBroker, g.cluster.ClusterID)
+		case g.status != nil && g.status.Node != p.Broker.Broker:
+			p.Err = fmt.Errorf("%w, broker %d", ErrWrongBroker, g.status.Node)
+		default:
+			if p.Status = g.status; !p.Fenced {
+				d.responsive[p.Broker.Broker] = g.conn
+			}
+		}
+	}
+	return probes
+}
+
+// fanOut queries the responsive brokers concurrently. It returns the results of those that succeed, by broker, and an
+// error that names the other unfenced brokers.
+func fanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error)) (map[int32]T, error) {
+	results, errs := make([]T, len(d.Brokers)), make([]error, len(d.Brokers))
+	var all sync.WaitGroup
+	for i, b := range d.Brokers {
+		if conn := d.responsive[b.Broker]; conn != nil {
+			all.Go(func() { results[i], errs[i] = query(b.Broker, conn) })
+		} else if !b.Fenced {
+			errs[i] = errors.New("no response")
+		}
+	}
+	all.Wait()
+	byID := map[int32]T{}
+	for i, b := range d.Brokers {
+		if errs[i] != nil {
+			errs[i] = WrapError(fmt.Sprint("broker ", b.Broker), errs[i])
+		} else if !b.Fenced {
+			byID[b.Broker] = results[i]
+		}
+	}
+	return byID, errors.Join(errs...)
+}
+
+// Quorum returns the state of the metadata quorum.
+func (d *Direct) Quorum(ctx context.Context) (*kmsg.DescribeQuorumResponseTopicPartition, error) {
+	req := kmsg.NewPtrDescribeQuorumRequest()
+	req.Topics = []kmsg.DescribeQuorumRequestTopic{
+		{Topic: kafka.MetadataTopic, Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{}}},
+	}
+	resp, err := req.RequestWith(ctx, d.controller)
+	if err == nil {
+		err = kerr.ErrorForCode(resp.ErrorCode)
+	}
+	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
+		return nil, WrapError("describe the quorum", cmp.Or(err, errPartitionOmitted))
+	}
+	p := &resp.Topics[0].Partitions[0]
+	if err := quorumError(p.ErrorCode); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// Reassigning returns the replicas that reassignments are adding, by partition.
+func (d *Direct) Reassigning(ctx context.Context) (map[kafka.TopicPartition][]int32, error) {
+	resp, err := kmsg.NewPtrListPartitionReassignmentsRequest().RequestWith(ctx, d.controller)
+	if err == nil {
+		err = kerr.ErrorForCode(resp.ErrorCode)
+	}
+	if err != nil {
+		return nil, WrapError("list reassignments", err)
+	}
+	adding := map[kafka.TopicPartition][]int32{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			adding[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.AddingReplicas
+		}
+	}
+	return adding, nil
+}
+
+// LogDirs returns the log directories with their replicas, by broker. missing names the brokers that failed.
+func (d *Direct) LogDirs(ctx context.Context) (dirs map[int32][]LogDir, missing error) {
+	return fanOut(d, func(id int32, conn *kgo.Broker) (dirs []LogDir, err error) {
+		resp, err := kmsg.NewPtrDescribeLogDirsRequest().RequestWith(ctx, conn)
+		if err != nil {
+			return nil, err
+		}
+		for i := range resp.Dirs {
+			dirs = append(dirs, newLogDir(id, &resp.Dirs[i]))
+		}
+		return dirs, kerr.ErrorForCode(resp.ErrorCode)
+	})
+}
+
+// Tier returns each broker's view of tiered storage. missing names the brokers that failed.
+func (d *Direct) Tier(ctx context.Context) (status map[int32]wire.TierStatus, missing error) {
+	return fanOut(d, func(_ int32, conn *kgo.Broker) (wire.TierStatus, error) { return requestTier(ctx, conn, nil) })
+}
+
+// TopicConfigs returns the effective values of the named settings, by topic. It omits topics that no longer exist.
+// missing is why others are absent.
+func (d *Direct) TopicConfigs(
+	ctx context.Context, topics []string, names ...string,
+) (configs map[string]map[string]string, missing error) {
+	configs = map[string]map[string]string{}
+	for chunk := range slices.Chunk(topics, batchSize) {
+		req := kmsg.NewPtrDescribeConfigsRequest()
+		for _, topic := range chunk {
+			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+				ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: names,
+			})
+		}
+		resp, err := req.RequestWith(ctx, d.seed)
+		if err != nil {
+			return configs, WrapError("describe topic settings", err)
+		}
+		for _, r := range resp.Resources {
+			if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
+				if missing == nil && !IsUnknownTopic(err) {
+					missing = WrapError("describe the settings of topic "+r.ResourceName, err)
+				}
+				continue
+			}
+			configs[r.ResourceName] = map[string]string{}
+			for _, c := range r.Configs {
+				configs[r.ResourceName][c.Name] = stringOrEmpty(c.Value)
+			}
+		}
+	}
+	return configs, missing
+}
+
+// batchSize is the number of topics or groups in one request.
+const batchSize = 1000
+
+// ListOffsets looks up one timestamp (Unix ms, or a special value of ListOffsets) in each partition. The offset is -1
+// if no record is that new. It omits the partitions that fail.
+func (d *Direct) ListOffsets(
+	ctx context.Context, timestamps map[kafka.TopicPartition]int64,
+) map[kafka.TopicPartition]int64 {
+	responses, _ := fanOut(d, func(id int32, conn *kgo.Broker) ([]kmsg.ListOffsetsResponseTopic, error) {
+		byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
+		for tp, timestamp := range timestamps {
+			if d.leaders[tp] == id {
+				p := kmsg.NewListOffsetsRequestTopicPartition()
+				p.Partition, p.Timestamp = tp.Partition, timestamp
+				byTopic[tp.Topic] = append(byTopic[tp.Topic], p)
+			}
+		}
+		if len(byTopic) == 0 {
+			return nil, nil
+		}
+		req := kmsg.NewPtrListOffsetsRequest()
+		for topic, partitions := range byTopic {
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: topic, Partitions: partitions})
+		}
+		resp, err := req.RequestWith(ctx, conn)
+		if err != nil {
+			return nil, err
+		}
+		return resp.Topics, nil
+	})
+	offsets := map[kafka.TopicPartition]int64{}
+	for _, topics := range responses {
+		for _, t := range topics {
+			for _, p := range t.Partitions {
+				if p.ErrorCode == 0 {
+					offsets[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+				}
+			}
+		}
+	}
+	return offsets
+}

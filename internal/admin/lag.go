@@ -1,0 +1,216 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// GroupLag is the lag of a group's committed offsets.
+type GroupLag struct {
+	Group       string `json:"group"`
+	State       string `json:"state"`
+	Coordinator int32  `json:"coordinator"`
+	// Lag is the sum of the partitions' known lags, and LagTime their maximum; nil if none is known.
+	Lag        int64          `json:"lag"`
+	LagTime    *Seconds       `json:"lagSeconds"`
+	Partitions []PartitionLag `json:"partitions"`
+}
+
+// PartitionLag is the lag of one committed offset. Unknown numbers are -1.
+type PartitionLag struct {
+	Topic           string `json:"topic"`
+	Partition       int32  `json:"partition"`
+	CommittedOffset int64  `json:"committedOffset"`
+	LogStart        int64  `json:"logStartOffset"`
+	HighWatermark   int64  `json:"highWatermark"`
+	// Lag is in records. It is 0 if only transaction markers are unconsumed.
+	Lag int64 `json:"lag"`
+	// LagTime is the age of the first unconsumed batch; nil if unknown, as with Apache Kafka. Unless Exact is set it is
+	// a lower bound, because that batch is remote or deleted.
+	LagTime *Seconds `json:"lagSeconds"`
+	Exact   bool     `json:"lagSecondsExact"`
+}
+
+// TopicPartition returns the partition.
+func (p *PartitionLag) TopicPartition() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+}
+
+// GroupLags returns the lag of the named groups, or of all, sorted by name, within QueryTimeout. It omits unknown groups
+// and sends a few requests per broker, however many groups there are. missing is why some groups or lags are absent.
+func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags []GroupLag, missing, err error) {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	d, err := Connect(ctx, client, QueryTimeout/5)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer d.Close()
+	probing, stop := context.WithTimeout(ctx, QueryTimeout/2)
+	defer stop()
+	d.Probe(probing)
+	lags, missing = d.GroupLags(ctx, groups...)
+	return lags, missing, nil
+}
+
+// GroupLags is like the function GroupLags.
+func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupLag, missing error) {
+	lags, missing = d.committedOffsets(ctx, groups)
+	queries := map[int32]*wire.LagQuery{}
+	for _, g := range lags {
+		for _, p := range g.Partitions {
+			leader := d.leaders[p.TopicPartition()]
+			if queries[leader] == nil {
+				queries[leader] = &wire.LagQuery{}
+			}
+			queries[leader].Add(p.TopicPartition(), p.CommittedOffset)
+		}
+	}
+	// A failure leaves lags unknown, which is reported below.
+	_, _ = fanOut(d, func(id int32, conn *kgo.Broker) (none struct{}, err error) {
+		if q := queries[id]; q != nil {
+			resp, err := q.Request().RequestWith(ctx, conn)
+			if err != nil {
+				return none, err
+			}
+			q.Read(resp)
+		}
+		return none, nil
+	})
+	now, unknown := time.Now(), 0
+	withoutStart := map[kafka.TopicPartition]int64{}
+	for _, g := range lags {
+		for i := range g.Partitions {
+			p := &g.Partitions[i]
+			p.set(queries[d.leaders[p.TopicPartition()]].Lag(p.TopicPartition(), p.CommittedOffset), now)
+			if p.Lag < 0 {
+				unknown++
+			} else if p.LogStart < 0 {
+				withoutStart[p.TopicPartition()] = -2 // earliest
+			}
+		}
+	}
+	starts := d.ListOffsets(ctx, withoutStart) // Apache Kafka needs a second request
+	for i := range lags {
+		lags[i].total(starts)
+	}
+	if unknown > 0 {
+		missing = errors.Join(missing, fmt.Errorf("the lag of %s is unknown: the partition's leader is unavailable",
+			display.Plural(unknown, "committed offset")))
+	}
+	return lags, missing
+}
+
+func (p *PartitionLag) set(lag wire.Lag, now time.Time) {
+	p.LogStart, p.HighWatermark, p.Lag, p.Exact = lag.LogStart, lag.HighWatermark, lag.Records, lag.Exact
+	if lag.Records == 0 {
+		p.LagTime, p.Exact = new(Seconds(0)), true
+	} else if lag.Timestamp >= 0 {
+		p.LagTime = new(Seconds(max(0, now.Sub(time.UnixMilli(lag.Timestamp)))))
+	}
+}
+
+// total applies separately listed log start offsets, and sums up the partitions.
+func (g *GroupLag) total(starts map[kafka.TopicPartition]int64) {
+	for i := range g.Partitions {
+		p := &g.Partitions[i]
+		if start, ok := starts[p.TopicPartition()]; ok {
+			p.LogStart, p.Lag = start, min(p.Lag, max(0, p.HighWatermark-start))
+		}
+		g.Lag += max(0, p.Lag)
+		if p.LagTime != nil && (g.LagTime == nil || *p.LagTime > *g.LagTime) {
+			g.LagTime = p.LagTime
+		}
+	}
+}
+
+// committedOffsets returns the groups with their offsets in existing partitions.
+func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []GroupLag, missing error) {
+	names, wanted := map[[16]byte]string{}, map[string]bool{}
+	for _, t := range d.Topics {
+		names[t.TopicID] = *t.Topic
+	}
+	for _, group := range only {
+		wanted[group] = true
+	}
+	type result struct {
+		groups []GroupLag
+		failed error // of the first group that failed
+	}
+	results, missing := fanOut(d, func(id int32, conn *kgo.Broker) (r result, err error) {
+		listed, err := kmsg.NewPtrListGroupsRequest().RequestWith(ctx, conn)
+		if err != nil {
+			return r, err
+		}
+		states := map[string]string{}
+		for _, g := range listed.Groups {
+			if len(only) == 0 || wanted[g.Group] {
+				states[g.Group] = g.GroupState
+			}
+		}
+		for chunk := range slices.Chunk(slices.Collect(maps.Keys(states)), batchSize) {
+			req := kmsg.NewPtrOffsetFetchRequest()
+			for _, group := range chunk {
+				g := kmsg.NewOffsetFetchRequestGroup()
+				g.Group = group
+				req.Groups = append(req.Groups, g)
+			}
+			resp, err := req.RequestWith(ctx, conn)
+			if err != nil {
+				return r, err
+			}
+			for _, g := range resp.Groups {
+				if err := kerr.ErrorForCode(g.ErrorCode); err == nil {
+					r.groups = append(r.groups, GroupLag{
+						Group: g.Group, State: states[g.Group], Coordinator: id, Partitions: d.commits(g.Topics, names),
+					})
+				} else if r.failed == nil && !errors.Is(err, kerr.GroupIDNotFound) {
+					r.failed = WrapError("fetch the offsets of group "+g.Group, err)
+				}
+			}
+		}
+		return r, kerr.ErrorForCode(listed.ErrorCode)
+	})
+	lags = []GroupLag{}
+	var failed error
+	for _, r := range results {
+		lags, failed = append(lags, r.groups...), cmp.Or(failed, r.failed)
+	}
+	for tp, leader := range d.leaders {
+		if tp.Topic == kafka.GroupTopic && leader < 0 && failed == nil {
+			failed = errors.New("some partitions of " + kafka.GroupTopic + " have no leader")
+		}
+	}
+	slices.SortFunc(lags, func(a, b GroupLag) int { return cmp.Compare(a.Group, b.Group) })
+	return lags, errors.Join(missing, failed)
+}
+
+// commits returns a group's offsets in existing partitions, sorted. From v10, OffsetFetch identifies topics by ID.
+func (d *Direct) commits(topics []kmsg.OffsetFetchResponseGroupTopic, names map[[16]byte]string) []PartitionLag {
+	commits := []PartitionLag{}
+	for _, t := range topics {
+		for _, p := range t.Partitions {
+			c := PartitionLag{Topic: cmp.Or(t.Topic, names[t.TopicID]), Partition: p.Partition, CommittedOffset: p.Offset}
+			if _, exists := d.leaders[c.TopicPartition()]; exists && p.ErrorCode == 0 && p.Offset >= 0 {
+				commits = append(commits, c)
+			}
+		}
+	}
+	slices.SortFunc(commits, func(a, b PartitionLag) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return commits
+}

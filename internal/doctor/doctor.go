@@ -1,0 +1,214 @@
+// Package doctor finds what is wrong with a running Stele or Apache Kafka cluster, as a client with the caller's
+// credentials.
+//
+// Start at [Check]. A collector gathers a snapshot concurrently under one deadline; partial data is normal. Pure rules
+// then turn the snapshot into findings. A rule reports nothing for data that is missing: the collector lists that as
+// unchecked. docs/reference/doctor.md describes the checks for operators.
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Severity ranks findings.
+type Severity string
+
+// The severities.
+const (
+	Critical Severity = "critical" // requests fail now, or records are lost
+	Warning  Severity = "warning"  // redundancy is reduced, or something will fail
+)
+
+// Values of Finding.Check. Scripts rely on them, so they are never renamed.
+const (
+	NoController        = "no-controller"
+	DiskOffline         = "disk-offline"
+	DiskFull            = "disk-full"
+	BrokerDown          = "broker-down"
+	BrokerUnresponsive  = "broker-unresponsive"
+	BrokerIsolated      = "broker-isolated"
+	AddressUnreachable  = "address-unreachable"
+	TooFewBrokers       = "too-few-brokers"
+	NoVote              = "no-vote"
+	VoterDown           = "voter-down"
+	CertificateExpiring = "certificate-expiring"
+	Leaderless          = "leaderless"
+	UnderMinISR         = "under-min-isr"
+	UnderReplicated     = "under-replicated"
+	UnsafeToStop        = "unsafe-to-stop"
+	SegmentDamaged      = "segment-damaged"
+	HangingTransaction  = "hanging-transaction"
+	DiskFilling         = "disk-filling"
+	UploadLag           = "upload-lag"
+	RecordsExpired      = "records-expired"
+	RetentionRisk       = "retention-risk"
+	WeakInternalTopic   = "weak-internal-topic"
+	Skew                = "skew"
+)
+
+// Checks lists all checks, causes before their effects.
+func Checks() []string {
+	return []string{
+		NoController, DiskOffline, DiskFull, BrokerDown, BrokerUnresponsive, BrokerIsolated, AddressUnreachable,
+		TooFewBrokers, NoVote, VoterDown, CertificateExpiring, Leaderless, UnderMinISR, UnderReplicated, UnsafeToStop,
+		SegmentDamaged, HangingTransaction, DiskFilling, UploadLag, RecordsExpired, RetentionRisk, WeakInternalTopic,
+		Skew,
+	}
+}
+
+// Finding is one problem. Its texts can contain names chosen by clients.
+type Finding struct {
+	Check    string   `json:"check"`
+	Severity Severity `json:"severity"`
+	Summary  string   `json:"summary"`
+	Evidence []string `json:"evidence"`
+	// Advice says what to do. Fix is the shell command for it, or "" if there is none.
+	Advice string `json:"advice"`
+	Fix    string `json:"fix,omitempty"`
+	// Nodes, Partitions and Groups identify the cause or the affected objects; at most maxListed of each.
+	Nodes      []int32     `json:"nodes,omitempty"`
+	Partitions []Partition `json:"partitions,omitempty"`
+	Groups     []string    `json:"groups,omitempty"`
+}
+
+// Partition identifies a partition.
+type Partition struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+}
+
+func (p Partition) String() string { return fmt.Sprintf("%s-%d", p.Topic, p.Partition) }
+
+// Unchecked is a part of the cluster whose state is unknown.
+type Unchecked struct {
+	Subject string `json:"subject"`
+	Reason  string `json:"reason"`
+	// Unsupported is set if the brokers have no API for it, as with Apache Kafka.
+	Unsupported bool `json:"unsupported,omitempty"`
+}
+
+// Report lists the findings, critical ones first and causes before their effects.
+type Report struct {
+	ClusterID string      `json:"clusterId"`
+	Findings  []Finding   `json:"findings"`
+	Unchecked []Unchecked `json:"unchecked"`
+}
+
+// Healthy reports whether nothing was found, and everything that the brokers support was checked.
+func (r Report) Healthy() bool {
+	return len(r.Findings) == 0 && !slices.ContainsFunc(r.Unchecked, func(u Unchecked) bool { return !u.Unsupported })
+}
+
+// DefaultTimeout lets a command finish within three seconds.
+const DefaultTimeout = 2500 * time.Millisecond
+
+// Options selects the checks. The zero value runs all general checks.
+type Options struct {
+	// Timeout limits one pass; 0 means DefaultTimeout. A broker has half of it to respond.
+	Timeout time.Duration
+	// InSync checks only that all voters, brokers and replicas are running and in sync.
+	InSync bool
+	// CanStop checks only that stopping this node would leave the quorum and all partitions as available as they are.
+	CanStop *int32
+	// Brokers is the least number of running brokers.
+	Brokers int
+}
+
+// gate reports whether an operator is about to act on the result.
+func (o Options) gate() bool { return o.InSync || o.CanStop != nil }
+
+// Check makes one pass. It fails only if no bootstrap server responds. client is used for its options; Check opens and
+// closes its own connections.
+func Check(ctx context.Context, client *kgo.Client, o Options) (Report, error) {
+	s, err := collect(ctx, client, o)
+	if err != nil {
+		return Report{}, err
+	}
+	return s.diagnose(), nil
+}
+
+const (
+	passInterval = 250 * time.Millisecond
+	// confirmTime is how long voters may take to fetch again. Apache Kafka's wait up to 500 ms in each fetch.
+	confirmTime = 1500 * time.Millisecond
+)
+
+// Await repeats Check until the report is healthy or wait has passed, and returns the last result. It passes the others
+// to progress.
+//
+// With InSync or CanStop it takes two healthy passes between which the voters have fetched, because one pass can
+// predate the detection of a failure.
+func Await(
+	ctx context.Context, client *kgo.Client, o Options, wait time.Duration, progress func(Report, error),
+) (Report, error) {
+	deadline := time.Now().Add(wait)
+	var earlier *kmsg.DescribeQuorumResponseTopicPartition
+	var confirmBy time.Time
+	for {
+		var report Report
+		s, err := collect(ctx, client, o)
+		if err == nil {
+			report = s.diagnose()
+		}
+		confirming := false
+		switch {
+		case err != nil || !report.Healthy():
+			earlier = nil
+		case !o.gate():
+			return report, nil
+		case earlier == nil || earlier.LeaderEpoch != s.quorum.LeaderEpoch:
+			earlier, confirmBy, confirming = s.quorum, time.Now().Add(confirmTime), true
+		default:
+			s.earlier = earlier
+			if report = s.diagnose(); report.Healthy() {
+				return report, nil
+			}
+			confirming = time.Now().Before(confirmBy)
+		}
+		if !confirming && ctx.Err() == nil {
+			if !time.Now().Before(deadline) {
+				return report, err
+			}
+			progress(report, err)
+		}
+		select {
+		case <-ctx.Done():
+			return Report{}, ctx.Err()
+		case <-time.After(passInterval):
+		}
+	}
+}
+
+// diagnose applies the rules.
+func (s *snapshot) diagnose() Report {
+	var found []Finding
+	if s.options.CanStop != nil {
+		found = slices.Concat(s.checkController(), s.checkStop(*s.options.CanStop))
+	} else {
+		found = slices.Concat(s.checkController(), s.checkBrokers(), s.checkVoters(), s.checkPartitions())
+	}
+	found = append(found, s.checkBrokerCount()...)
+	if !s.options.gate() {
+		if len(found) == 0 { // an outage skews the load, and changes what a repair should do
+			found = slices.Concat(s.checkInternalTopics(), s.checkSkew())
+		}
+		found = slices.Concat(found, s.checkDisks(), s.checkCertificates(), s.checkTransactions(), s.checkUploads(),
+			s.checkRetention())
+	}
+	order := Checks()
+	slices.SortStableFunc(found, func(a, b Finding) int {
+		return cmp.Or(cmp.Compare(a.Severity, b.Severity), // "critical" sorts first
+			cmp.Compare(slices.Index(order, a.Check), slices.Index(order, b.Check)))
+	})
+	for i := range found {
+		found[i].bound()
+	}
+	return Report{s.clusterID, append([]Finding{}, found...), append([]Unchecked{}, s.unchecked...)}
+}

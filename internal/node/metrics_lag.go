@@ -1,0 +1,42 @@
+package node
+
+import (
+	"time"
+
+	"github.com/stelelog/stele/internal/telemetry"
+)
+
+var (
+	metricLagRecords = nodeMetrics.Gauge("stele_group_lag_records",
+		"Records between a group's committed offsets and the high watermarks, by group and topic. Reported by the group's coordinator, for at most metrics.max.lag.series pairs.", "")
+	metricLagSeconds = nodeMetrics.Gauge("stele_group_lag_seconds",
+		"Age of the oldest record batch that a group has not committed, by group and topic; 0 if it has caught up.", "")
+	metricMaxLag = nodeMetrics.Gauge("stele_group_max_lag_seconds",
+		"Highest stele_group_lag_seconds of all groups coordinated by this broker.", "")
+	metricLagOmitted = nodeMetrics.Gauge("stele_group_lag_omitted_series",
+		"Pairs of group and topic that have no lag series because of metrics.max.lag.series.", "")
+	metricLagUnknown = nodeMetrics.Gauge("stele_group_lag_unknown_offsets",
+		"Committed offsets whose lag is unknown, because their leader is unavailable or a measurement reached its limit.", "")
+)
+
+// maxGroupLabel is the length in bytes above which a group gets no series. Clients choose group IDs of up to 32 KiB.
+const maxGroupLabel = 512
+
+func (n *Node) collectLag(s telemetry.Sink) {
+	limit := n.config.Int("metrics.max.lag.series")
+	if limit == 0 {
+		return
+	}
+	lags, shown, highest := n.lag.Lags(), 0, time.Duration(0)
+	now := time.Now()
+	for _, t := range lags.Topics {
+		if highest = max(highest, t.Age(now)); shown < limit && len(t.Group) <= maxGroupLabel {
+			shown++
+			s.Value(metricLagRecords, float64(t.Records), "group", t.Group, "topic", t.Topic)
+			s.Value(metricLagSeconds, t.Age(now).Seconds(), "group", t.Group, "topic", t.Topic)
+		}
+	}
+	s.Value(metricMaxLag, highest.Seconds())
+	s.Value(metricLagOmitted, float64(len(lags.Topics)-shown))
+	s.Value(metricLagUnknown, float64(lags.Unknown))
+}
