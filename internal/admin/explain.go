@@ -184,8 +184,9 @@ func explain(
 		p := &x.Partitions[i]
 		p.MemberID = owner[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
 	}
+	err = x.queryLeaders(ctx, client, now)
 	x.applyEvents(events, now.Add(-since))
-	return x, x.queryLeaders(ctx, client, now)
+	return x, err
 }
 
 func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32, metadata string) PartitionExplanation {

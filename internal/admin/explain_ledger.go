@@ -16,6 +16,8 @@ type Remark struct {
 	Time   time.Time `json:"time"`
 	What   string    `json:"what"`
 	Advice string    `json:"advice"`
+	// Uncertain is set if the incident may belong to another group.
+	Uncertain bool `json:"uncertain,omitempty"`
 }
 
 // maxRetainedEvents limits the events that an Explainer retains between calls.
@@ -63,6 +65,9 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 			x.Events = append(x.Events, e)
 		}
 	}
+	memberships := slices.DeleteFunc(slices.Clone(events), func(e *ledger.Event) bool {
+		return e.Kind != ledger.MemberJoined && e.Kind != ledger.MemberLeft || !clients[e.Actor]
+	})
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
 		at := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
@@ -70,10 +75,12 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool {
 			return e.Kind == ledger.OffsetRemoved && Concerns(e, at)
 		})
-		x.remarkOnResets(p, clients)
+		x.remarkOnOutOfRange(p, memberships)
+		x.remarkOnPartition(p)
 		x.remarkOnTier(p)
 	}
 	x.remarkOnMembers()
+	x.remarkOnSlowPolls()
 	x.remarkOnDisks()
 	x.remarkOnThrottles(events, clients)
 	x.Remarks = slices.DeleteFunc(x.Remarks, func(r Remark) bool { return r.Time.Before(since) })
@@ -81,32 +88,16 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 }
 
 func (x *Explanation) addRemark(e *ledger.Event, advice, format string, args ...any) {
-	x.Remarks = append(x.Remarks, Remark{e.Time, display.OneLine(fmt.Sprintf(format, args...)), advice})
+	x.Remarks = append(x.Remarks, Remark{Time: e.Time, What: display.OneLine(fmt.Sprintf(format, args...)), Advice: advice})
 }
 
 func (p *PartitionExplanation) last(kind ledger.Kind) *ledger.Event {
 	return lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == kind })
 }
 
-// remarkOnResets reports past offset resets. By the time an operator looks, the consumer has usually committed again.
-func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string]bool) {
+// remarkOnPartition reports past changes of a partition's leader, replicas and committed offset.
+func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
-	if e := lastEvent(p.events, func(e *ledger.Event) bool {
-		return e.Kind == ledger.OutOfRange && clients[e.Actor]
-	}); e != nil {
-		fetch := ledger.Decode[ledger.OutOfRangeInfo](e)
-		offset := fetch.Offset
-		why, advice := p.truncationCause(offset),
-			"commit with leader epochs, so that consumers resume at the truncation offset instead of resetting"
-		if offset < fetch.LogStart {
-			why, advice =
-				p.deletionCause(
-					offset), "set retention longer than the longest consumer downtime; auto.offset.reset=none raises an error instead of skipping records"
-		}
-		x.addRemark(e, advice,
-			"%s: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
-			name, e.Actor, offset, fetch.LogStart, fetch.LogEnd, why)
-	}
 	if e := p.last(ledger.CommitMovedBack); e != nil && e.Reason != ledger.OffsetRestored {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
 		x.addRemark(e,
@@ -145,10 +136,7 @@ func (x *Explanation) remarkOnMembers() {
 		reason       ledger.Reason
 		what, advice string
 	}{
-		{
-			ledger.PollTimeout, "polled too slowly",
-			"processing one poll takes longer than max.poll.interval.ms: raise it or lower max.poll.records; uncommitted records are redelivered",
-		},
+		{ledger.PollTimeout, "polled too slowly", slowPollAdvice},
 		{
 			ledger.SessionTimeout, "stopped heartbeating",
 			"look for a crash, a long pause or a network fault on that host; uncommitted records are redelivered",
@@ -243,18 +231,43 @@ func (p *PartitionExplanation) diagnoseFromEvents() bool {
 		return false
 	}
 	// Not every commit is an event: one at another offset may have been made after the election.
-	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, FindingTruncated,
-		"the log was truncated below it"
-	if ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset != p.CommittedOffset &&
-		p.CommittedOffset <= p.HighWatermark {
-		finding, below = FindingMaybeTruncated, "if it was made before this election, the log was truncated below it"
+	end, last := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset,
+		ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset
+	if last != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
+		p.setFinding(FindingMaybeTruncated, "the commit has no leader epoch, and may have been made before or after a "+
+			"truncation"+p.truncationCause(p.CommittedOffset)+"; "+p.possiblySkipped(cut, end, last),
+			fmt.Sprintf("if so, go back to %d with stele group reset-offsets; commit records or positions, not bare offsets", end))
+		return true
 	}
 	next := fmt.Sprintf("a consumer cannot detect this: it resumes at %d and never reads the new records %d to %d",
 		p.CommittedOffset, end, p.CommittedOffset-1)
 	if p.CommittedOffset > p.HighWatermark {
 		next = "a consumer is out of range and resets by auto.offset.reset"
 	}
-	p.setFinding(finding, "the commit has no leader epoch, and "+below+p.truncationCause(p.CommittedOffset)+"; "+next,
+	p.setFinding(FindingTruncated, "the commit has no leader epoch, and the log was truncated below it"+
+		p.truncationCause(p.CommittedOffset)+"; "+next,
 		fmt.Sprintf("go back to %d with stele group reset-offsets; commit records or positions, not bare offsets", end))
 	return true
+}
+
+// possiblySkipped says which new records a consumer without epochs may have missed after an unclean election whose
+// winner's log ended at end. Only offsets that the lost log had are affected. last is a commit before the election, or
+// -1.
+func (p *PartitionExplanation) possiblySkipped(election *ledger.Event, end, last int64) string {
+	lostEnd := int64(-1)
+	for _, e := range p.events {
+		if cut := ledger.Decode[ledger.TruncationInfo](e); e.Kind == ledger.Truncation && e.Time.After(election.Time) &&
+			cut.To <= end {
+			lostEnd = max(lostEnd, cut.From)
+		}
+	}
+	switch {
+	case lostEnd > end:
+		return fmt.Sprintf("a consumer that had read the lost records skipped at most the new records %d to %d", end,
+			min(max(lostEnd, last), p.CommittedOffset)-1)
+	case last > end:
+		return fmt.Sprintf("its position was %d or later before the election, so it likely skipped the new records "+
+			"from %d up to that position", last, end)
+	}
+	return fmt.Sprintf("a consumer that was past %d at the election skipped the new records up to its position", end)
 }

@@ -149,7 +149,8 @@ func (x *Explanation) diagnose() {
 		x.Verdict = fmt.Sprintf(
 			"%d members, and no partition is assigned or committed: their subscription may match no topic",
 			len(x.Members))
-	case counts[FindingFine] == len(x.Partitions) && len(x.Remarks) > 0:
+	case counts[FindingFine] == len(x.Partitions) &&
+		slices.ContainsFunc(x.Remarks, func(r Remark) bool { return !r.Uncertain }):
 		x.Verdict = "caught up now, but see what happened"
 	case counts[FindingFine] == len(x.Partitions):
 		x.Verdict = "all is well"
@@ -213,8 +214,16 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 				p.LogStart),
 			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more; lengthen retention.ms or retention.bytes of %s, or consume faster",
 				p.LogStart, display.Plural(int(p.HighWatermark-p.LogStart), "record"), p.Topic))
-		p.Verdict += p.deletionCause(p.CommittedOffset)
-	case p.CommittedOffset > p.HighWatermark && (p.CommittedEpoch < 0 || p.ResolvedEpoch < 0):
+		if p.Verdict += p.deletionCause(p.CommittedOffset); p.MemberID != "" {
+			p.Verdict += "; its member may have read some of them without committing"
+		}
+	case p.CommittedOffset > p.HighWatermark && p.CommittedEpoch >= 0 && p.ResolvedEpoch < 0:
+		p.setFinding(FindingAboveLogEnd,
+			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and the leader cannot resolve its epoch %d",
+				display.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark, p.CommittedEpoch),
+			"consumers reset by auto.offset.reset; choose the offset with stele group reset-offsets")
+		p.Verdict += p.truncationCause(p.CommittedOffset)
+	case p.CommittedOffset > p.HighWatermark && p.CommittedEpoch < 0:
 		p.setFinding(FindingAboveLogEnd,
 			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch: the log was truncated or recreated, or the offset belongs to another log",
 				display.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),

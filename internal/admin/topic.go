@@ -50,6 +50,8 @@ type Partition struct {
 	LeaderEpoch    int32   `json:"leaderEpoch"`
 	Replicas       []int32 `json:"replicas"`
 	ISR            []int32 `json:"isr"`
+	ELR            []int32 `json:"elr"` // eligible leader replicas (KIP-966)
+	LastKnownELR   []int32 `json:"lastKnownElr"`
 	Offline        []int32 `json:"offlineReplicas"`
 	LogStartOffset int64   `json:"logStartOffset"`
 	HighWatermark  int64   `json:"highWatermark"`
@@ -73,6 +75,7 @@ type Topic struct {
 	TopicID    string      `json:"topicId"`
 	Internal   bool        `json:"internal"`
 	Durability string      `json:"durability"`
+	MinISR     int         `json:"minInSyncReplicas"`
 	Partitions []Partition `json:"partitions"`
 	Configs    []Config    `json:"configs"`
 	// Missing lists why the result is incomplete.
@@ -115,23 +118,25 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 	if effective["remote.storage.enable"] == "true" {
 		tiered = tieredPartitions(ctx, client, topic)
 	}
+	view.MinISR, _ = strconv.Atoi(effective["min.insync.replicas"])
 	recovery := recoveryStatus(ctx, client, detail)
 	for _, p := range detail.Partitions.Sorted() {
 		partition := Partition{
 			Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
 			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1,
+			ELR: []int32{}, LastKnownELR: []int32{},
 			HighWatermark: -1, Tier: tiered[kafka.TopicPartition{Topic: topic, Partition: p.Partition}],
 		}
 		if p.Leader < 0 {
 			partition.Recovery = recovery[p.Partition]
 		}
 		_, responded := ends.Lookup(topic, p.Partition)
-		switch minISR, _ := strconv.Atoi(effective["min.insync.replicas"]); {
+		switch {
 		case p.Err != nil:
 			partition.Error = p.Err.Error()
 		case p.Leader >= 0 && !responded:
 			partition.Error = fmt.Sprintf("its leader, broker %d, does not respond", p.Leader)
-		case len(p.ISR) < min(minISR, len(p.Replicas)):
+		case len(p.ISR) < min(view.MinISR, len(p.Replicas)):
 			partition.Error = "too few in sync: writes with acks=all are rejected"
 		}
 		if partition.Error == "" && partition.Tier != nil {
@@ -148,6 +153,7 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 		}
 		view.Partitions = append(view.Partitions, partition)
 	}
+	view.addELR(ctx, client)
 	view.Durability = durability(detail.Partitions.NumReplicas(), effective["min.insync.replicas"],
 		effective["flush.messages"])
 	return view, nil

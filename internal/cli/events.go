@@ -82,7 +82,7 @@ created on first use. They remain readable with a full disk and without a contro
 	flags.Int32Var(&o.node, "node", -1, "only events that this node recorded")
 	flags.DurationVar(&o.since, "since", 0, "only events newer than this, such as 30m")
 	flags.IntVarP(&o.last, "last", "n", 100, "show at most this many of the newest events; 0 for all")
-	flags.BoolVar(&o.warnings, "warnings", false, "only warnings: actual or imminent loss")
+	flags.BoolVar(&o.warnings, "warnings", false, "only warnings: lost leaders, lost records and imminent loss")
 	flags.BoolVar(&o.internal, "internal", false, "include routine events of topics whose names begin with __")
 	flags.BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
 	_ = cmd.RegisterFlagCompletionFunc("kind", cobra.FixedCompletions(kinds, cobra.ShellCompDirectiveNoFileComp))

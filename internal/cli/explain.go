@@ -11,7 +11,7 @@ import (
 )
 
 func newGroupExplain(e *env) *cobra.Command {
-	var watch bool
+	var watch, verbose bool
 	var interval, since time.Duration
 	cmd := &cobra.Command{
 		Use:   "explain GROUP",
@@ -31,16 +31,19 @@ else also works against Apache Kafka.`,
 			if interval <= 0 {
 				return usagef("--interval %v: expected a positive duration", interval)
 			}
-			return e.explainGroup(cmd, args[0], watch, interval, since)
+			return e.explainGroup(cmd, args[0], watch, verbose, interval, since)
 		},
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "repeat the report, adding produce and consume rates")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also list the events behind the diagnosis")
 	cmd.Flags().DurationVar(&interval, "interval", 5*time.Second, "time between reports with --watch")
 	cmd.Flags().DurationVar(&since, "since", 24*time.Hour, "how far back to show events")
 	return cmd
 }
 
-func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interval, since time.Duration) error {
+func (e *env) explainGroup(
+	cmd *cobra.Command, group string, watch, verbose bool, interval, since time.Duration,
+) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
@@ -57,7 +60,7 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 		if err != nil {
 			return d.Explain(err)
 		}
-		if err := e.showExplanation(now, again); err != nil {
+		if err := e.showExplanation(now, again, verbose); err != nil {
 			return err
 		}
 		if !watch {
@@ -73,7 +76,7 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 }
 
 // showExplanation prints one report. again separates it from the previous one.
-func (e *env) showExplanation(x admin.Explanation, again bool) error {
+func (e *env) showExplanation(x admin.Explanation, again, verbose bool) error {
 	if e.output == "json" {
 		return e.json(x)
 	}
@@ -83,6 +86,25 @@ func (e *env) showExplanation(x admin.Explanation, again bool) error {
 	e.printLine("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, display.Text(x.State), display.Text(x.Protocol),
 		x.Coordinator, display.Plural(len(x.Members), "member"), display.Time(&x.At))
 	e.printLine("  %s", x.Verdict)
+	for _, p := range x.Partitions {
+		if p.Finding == admin.FindingFine {
+			continue
+		}
+		e.printLine("  %s-%d: %s", p.Topic, p.Partition, p.Verdict)
+		if p.LogStartTime != nil {
+			e.printLine("    the log has records from %s to %s", display.Time(p.LogStartTime),
+				display.Time(p.LogEndTime))
+		}
+		if p.Advice != "" {
+			e.printLine("    -> %s", p.Advice)
+		}
+	}
+	if len(x.Remarks) > 0 {
+		e.printLine("  what happened:")
+	}
+	for _, r := range x.Remarks {
+		e.printLine("    %s %s\n      -> %s", display.Time(&r.Time), r.What, r.Advice)
+	}
 	t := table{
 		header: []string{
 			"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN", "MEMBER", "FINDING",
@@ -111,24 +133,8 @@ func (e *env) showExplanation(x admin.Explanation, again bool) error {
 			return err
 		}
 	}
-	for _, p := range x.Partitions {
-		if p.Finding == admin.FindingFine {
-			continue
-		}
-		e.printLine("  %s-%d: %s", p.Topic, p.Partition, p.Verdict)
-		if p.LogStartTime != nil {
-			e.printLine("    the log has records from %s to %s", display.Time(p.LogStartTime),
-				display.Time(p.LogEndTime))
-		}
-		if p.Advice != "" {
-			e.printLine("    -> %s", p.Advice)
-		}
-	}
-	if len(x.Remarks) > 0 {
-		e.printLine("  what happened:")
-	}
-	for _, r := range x.Remarks {
-		e.printLine("    %s %s\n      -> %s", display.Time(&r.Time), r.What, r.Advice)
+	if !verbose {
+		x.Events = nil
 	}
 	return e.showRecentEvents(x.Events, x.Gaps)
 }

@@ -154,22 +154,67 @@ func newTopicList(e *env) *cobra.Command {
 }
 
 func newTopicDescribe(e *env) *cobra.Command {
-	return &cobra.Command{
-		Use:   "describe TOPIC...",
+	var filter admin.PartitionFilter
+	var overridesOnly, excludeInternal bool
+	cmd := &cobra.Command{
+		Use:   "describe [TOPIC...]",
 		Short: "Show partitions, leaders, epochs, offsets and durability",
+		Long: `Show partitions, leaders, epochs, offsets and durability, of the named topics or of all. The
+filters are those of kafka-topics.sh; a partition is shown if it matches any of them. ELR lists the
+eligible leader replicas: they have left the ISR, but have every committed record.`,
 		Example: `  stele topic describe orders
+  stele topic describe --under-replicated-partitions
   stele topic describe orders --output json`,
-		Args: cobra.MinimumNArgs(1),
+		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
-			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				return describeEach(e, topics, e.showTopic, func(topic string) (admin.Topic, error) {
+			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
+				if len(topics) == 0 {
+					if topics, err = admin.FilterTopics(ctx, client, filter); err != nil {
+						return err
+					}
+				}
+				views := []admin.Topic{}
+				for _, topic := range topics {
 					view, err := admin.DescribeTopic(ctx, client, topic)
-					e.incomplete(view.Missing...)
-					return view, err
-				})
+					if err != nil {
+						return err
+					}
+					view.Partitions = slices.DeleteFunc(view.Partitions, func(p admin.Partition) bool {
+						return !filter.Matches(&p, view.MinISR)
+					})
+					if len(view.Partitions) > 0 && (!overridesOnly || len(view.Configs) > 0) &&
+						(!excludeInternal || !view.Internal) {
+						e.incomplete(view.Missing...)
+						views = append(views, view)
+					}
+				}
+				return e.showTopics(views)
 			})
 		},
 	}
+	flags := cmd.Flags()
+	flags.BoolVar(&filter.Unavailable, "unavailable-partitions", false, "only partitions without a leader")
+	flags.BoolVar(&filter.UnderReplicated, "under-replicated-partitions", false, "only partitions with an incomplete ISR")
+	flags.BoolVar(&filter.UnderMinISR, "under-min-isr-partitions", false, "only partitions below min.insync.replicas")
+	flags.BoolVar(&filter.AtMinISR, "at-min-isr-partitions", false, "only partitions exactly at min.insync.replicas")
+	flags.BoolVar(&overridesOnly, "topics-with-overrides", false, "only topics with settings of their own")
+	flags.BoolVar(&excludeInternal, "exclude-internal", false, "omit internal topics")
+	return cmd
+}
+
+func (e *env) showTopics(views []admin.Topic) error {
+	if e.output == "json" {
+		return e.json(views)
+	}
+	if len(views) == 0 {
+		e.printLine("no matching partitions")
+	}
+	for _, view := range views {
+		if err := e.showTopic(view); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (e *env) showTopic(view admin.Topic) error {
@@ -179,7 +224,9 @@ func (e *env) showTopic(view admin.Topic) error {
 		e.printLine("  %s=%s", c.Name, c.Value)
 	}
 	t := table{
-		header: []string{"  PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE", "LOG START", "HIGH WATERMARK"},
+		header: []string{
+			"  PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE", "LOG START", "HIGH WATERMARK",
+		},
 	}
 	trouble := slices.ContainsFunc(view.Partitions, func(p admin.Partition) bool { return p.Error != "" })
 	tiered := slices.ContainsFunc(view.Partitions, func(p admin.Partition) bool { return p.Tier != nil })
@@ -192,7 +239,7 @@ func (e *env) showTopic(view admin.Topic) error {
 	for _, p := range view.Partitions {
 		row := []any{
 			fmt.Sprintf("  %d", p.Partition), display.Number(int64(p.Leader)), display.Number(int64(p.LeaderEpoch)),
-			display.Text(display.IDs(p.Replicas)), display.Text(display.IDs(p.ISR)),
+			display.Text(display.IDs(p.Replicas)), display.Text(display.IDs(p.ISR)), display.Text(display.IDs(p.ELR)),
 			display.Text(display.IDs(p.Offline)), display.Number(p.LogStartOffset), display.Number(p.HighWatermark),
 		}
 		if tiered {

@@ -16,7 +16,7 @@ import (
 // These tests stage ten incidents on real processes. In each, a command must print the cause and its evidence within
 // two seconds. Group and topic names are shared so that they give no hint in a transcript.
 
-const explainBilling = "group explain billing"
+const explainBilling = "group explain billing --verbose"
 
 // incident starts a Stele cluster with the topic orders.
 func incident(t *testing.T, nodes int, partitions int32, settings ...string) (s *stage) {

@@ -1,0 +1,79 @@
+package admin
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// PartitionFilter has the filters of kafka-topics.sh --describe. A partition matches if it meets any of them.
+type PartitionFilter struct {
+	Unavailable, UnderReplicated, UnderMinISR, AtMinISR bool
+}
+
+// Matches reports whether a partition of a topic with this min.insync.replicas is selected. The zero filter selects all.
+func (f PartitionFilter) Matches(p *Partition, minISR int) bool {
+	return f == PartitionFilter{} || f.Unavailable && p.Leader < 0 || f.UnderReplicated && len(p.ISR) < len(p.Replicas) ||
+		f.UnderMinISR && (p.Leader < 0 || len(p.ISR) < min(minISR, len(p.Replicas))) || f.AtMinISR && len(p.ISR) == minISR
+}
+
+// FilterTopics returns the sorted names of the topics, including internal ones, that have a matching partition.
+func FilterTopics(ctx context.Context, client *kgo.Client, f PartitionFilter) ([]string, error) {
+	d, err := Connect(ctx, client, QueryTimeout/5)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	var names []string
+	for _, t := range d.Topics {
+		names = append(names, *t.Topic)
+	}
+	var configs map[string]map[string]string
+	if f.UnderMinISR || f.AtMinISR {
+		if configs, err = d.TopicConfigs(ctx, names, "min.insync.replicas"); err != nil {
+			return nil, err
+		}
+	}
+	matching := map[string]bool{}
+	for _, t := range d.Topics {
+		minISR, _ := strconv.Atoi(configs[*t.Topic]["min.insync.replicas"])
+		for _, p := range t.Partitions {
+			if f.Matches(&Partition{Leader: p.Leader, Replicas: p.Replicas, ISR: p.ISR}, minISR) {
+				matching[*t.Topic] = true
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(matching)), nil
+}
+
+// addELR sets the eligible leader replicas (KIP-966). They stay empty if the brokers do not report them.
+func (t *Topic) addELR(ctx context.Context, client *kgo.Client) {
+	// Only a partition whose ISR has shrunk has any.
+	if !slices.ContainsFunc(t.Partitions, func(p Partition) bool { return len(p.ISR) < len(p.Replicas) || p.Leader < 0 }) {
+		return
+	}
+	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
+	req.Topics = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: t.Topic}}
+	for range t.Partitions { // each page has at least one
+		response, err := requestBootstrap(ctx, client, req)
+		if err != nil {
+			return
+		}
+		resp := response.(*kmsg.DescribeTopicPartitionsResponse)
+		for _, topic := range resp.Topics {
+			for _, p := range topic.Partitions {
+				if i := int(p.Partition); i >= 0 && i < len(t.Partitions) {
+					t.Partitions[i].ELR, t.Partitions[i].LastKnownELR = orEmpty(p.EligibleLeaderReplicas), orEmpty(p.LastKnownELR)
+				}
+			}
+		}
+		if resp.NextCursor == nil {
+			return
+		}
+		req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: t.Topic, Partition: resp.NextCursor.Partition}
+	}
+}

@@ -1,0 +1,2 @@
+// Package doctor tests `stele doctor` against real processes: each condition is staged, named and repaired.
+package doctor
