@@ -14,7 +14,7 @@ TEST := $(GO) test -count=1 -vet=off
 
 # Suites that gain little from the race detector: the server is a separate, uninstrumented process, or the simulator
 # has one goroutine. test/settings is very slow with it. `make soak` includes them all.
-NO_RACE ?= /test/(docs|node|golden|replication|lint|settings|sim|sim/control)$$
+NO_RACE ?= /test/(docs|doctor|node|golden|replication|lint|settings|sim|sim/control)$$
 # Seeds per simulator under the race detector; empty for the defaults of the tests.
 RACE_SEEDS ?= 1
 

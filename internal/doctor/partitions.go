@@ -66,7 +66,7 @@ func (s *snapshot) cause(p *partition, id int32) string {
 	case s.failed(id):
 		return fmt.Sprintf("broker %d does not respond", id)
 	case slices.Contains(p.offline, id):
-		return fmt.Sprintf("a log directory of broker %d is offline", id)
+		return fmt.Sprintf("the log or log directory on broker %d has failed", id)
 	case slices.ContainsFunc(s.dirs[id], func(d admin.LogDir) bool { return level(d) == levelReserve }):
 		return fmt.Sprintf("a disk of broker %d is full", id)
 	}
@@ -93,12 +93,13 @@ func (s *snapshot) checkPartitions() (found []Finding) {
 		},
 	} {
 		f := Finding{Check: kind.check, Severity: kind.severity, Advice: kind.advice}
-		causes, nodes := map[string]bool{}, map[int32]bool{}
+		causes, nodes, failed := map[string]bool{}, map[int32]bool{}, false
 		for i := range s.partitions {
 			if p := &s.partitions[i]; s.state(p) == kind.check {
 				f.Partitions = append(f.Partitions, p.id)
 				for _, id := range s.missing(p) {
 					causes[s.cause(p, id)], nodes[id] = true, true
+					failed = failed || slices.Contains(p.offline, id) && !s.failed(id)
 				}
 			}
 		}
@@ -116,6 +117,9 @@ func (s *snapshot) checkPartitions() (found []Finding) {
 		f.Nodes, f.Evidence = slices.Sorted(maps.Keys(nodes)), byTopic(f.Partitions)
 		if f.Fix = "stele doctor --in-sync --wait 30m"; kind.check == Leaderless {
 			f.Fix = "stele topic describe --unavailable-partitions"
+		}
+		if failed && kind.check == Leaderless {
+			f.Advice += "; if the last copy is damaged, the broker's log says so and names `stele log salvage`"
 		}
 		found = append(found, f)
 	}

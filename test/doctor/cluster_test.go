@@ -62,6 +62,14 @@ func (c *cluster) start(id int, settings ...string) {
 	}, c.settings, settings)...))
 }
 
+// startWithTLS starts a node with an additional TLS listener, whose key and certificate are in file.
+func (c *cluster) startWithTLS(id int, file string) {
+	n := c.nodes[id-1]
+	c.start(id, "ssl.keystore.type=PEM", "ssl.keystore.location="+file,
+		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SSL:SSL",
+		"listeners=PLAINTEXT://"+n.client+",CONTROLLER://"+n.controller+",SSL://"+harness.FreeAddr(c.t))
+}
+
 func (c *cluster) must(err error) {
 	c.t.Helper()
 	if err != nil {
@@ -110,6 +118,12 @@ func (c *cluster) sh(script string) string {
 func (c *cluster) eventually(check func() error) {
 	c.t.Helper()
 	harness.Eventually(c.t, patience, 200*time.Millisecond, check)
+}
+
+// retry repeats a command until it succeeds.
+func (c *cluster) retry(script string) {
+	c.t.Helper()
+	c.eventually(func() error { _, err := c.try(script); return err })
 }
 
 func contains(text string, words ...string) error {

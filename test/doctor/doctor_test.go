@@ -75,7 +75,7 @@ func TestLayout(t *testing.T) {
 	c.assign("__consumer_offsets", 2, "1")
 	c.repairs(c.finds("weak-internal-topic", "__consumer_offsets has only 1 replica on 3 brokers"))
 
-	c.eventually(func() error { _, err := c.try("stele cluster voters remove 3"); return err })
+	c.retry("stele cluster voters remove 3")
 	c.repairs(c.finds("no-vote", "the controller of node 3 is running, but has no vote"))
 }
 
@@ -96,8 +96,8 @@ func TestConditionsOfOneNode(t *testing.T) {
 	c.sh("stele topic create orders --config retention.ms=3600000")
 	old := &kgo.Record{Topic: "orders", Timestamp: time.Now().Add(-50 * time.Minute)}
 	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
-	c.sh(`stele group reset-offsets "it's late" --topic orders --to earliest --execute`)
-	c.serves("/metrics", `stele_group_lag_records{group="it's late",topic="orders"} 1`, "stele_group_max_lag_seconds 30")
+	c.retry(`stele group reset-offsets "it's late" --topic orders --to earliest --execute`)
+	c.serves("/metrics", `stele_group_lag_records{group="it's late",topic="orders"} 1`, "stele_group_max_lag_seconds 3")
 	c.repairs(c.finds("retention-risk", "it's late (Empty) is 1 record behind in orders-0"))
 
 	c.sh("stele topic create payments")
@@ -148,8 +148,7 @@ func TestExpiringCertificate(t *testing.T) {
 	if lines := n.Lines("no leader"); len(lines) > 1 {
 		t.Errorf("a stop logged %d lines about leaders", len(lines))
 	}
-	c.start(1, "ssl.keystore.type=PEM", "ssl.keystore.location="+file,
-		"listeners=PLAINTEXT://"+n.client+",CONTROLLER://"+n.controller+",SSL://"+harness.FreeAddr(t))
+	c.startWithTLS(1, file)
 	c.finds("certificate-expiring", "CN=old expires in 3d", "listener SSL")
 	c.must(os.WriteFile(file, ca.Issue("old", "127.0.0.1").PEM(), 0o600))
 	c.healthy()

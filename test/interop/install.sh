@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
-# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL and testssl.sh. Per user: Apache Kafka,
-# an S3 server, an OpenID Connect server, and the PyPI and npm clients.
+# for Python, a JDK, Maven, npm, librdkafka's build tools, MIT Kerberos, OpenSSL, testssl.sh and Prometheus. Per user:
+# Apache Kafka, an S3 server, an OpenID Connect server, and the PyPI and npm clients.
 set -euo pipefail
 
 want=()
@@ -20,6 +20,7 @@ command -v kinit >/dev/null 2>&1 || want+=(krb5-user)
 compgen -G '/usr/lib/*/sasl2/libgssapiv2.so' >/dev/null || want+=(libsasl2-modules-gssapi-mit)
 command -v openssl >/dev/null 2>&1 || want+=(openssl)
 command -v testssl >/dev/null 2>&1 || want+=(testssl.sh)
+command -v promtool >/dev/null 2>&1 || want+=(prometheus)
 [ -f /usr/include/zlib.h ] || want+=(zlib1g-dev)
 [ -f /usr/include/zstd.h ] || want+=(libzstd-dev)
 

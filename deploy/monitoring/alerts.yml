@@ -1,0 +1,98 @@
+# Prometheus alert rules for Stele; see docs/how-to/monitor.md. `stele doctor` names the cause of most alerts.
+# Each cluster is one job. SteleNodeDown expects it to be named stele.
+groups:
+  - name: stele
+    rules:
+      - alert: SteleNodeDown
+        expr: up{job="stele"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: 'Prometheus cannot scrape {{ $labels.instance }}'}
+      - alert: SteleNoActiveController
+        expr: sum by (job) (stele_active_controller) < 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: 'No controller is active'}
+      - alert: SteleOfflinePartitions
+        expr: max by (job) (stele_offline_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: 'Partitions have no leader'}
+      - alert: SteleUnderMinISR
+        expr: sum by (job) (stele_under_min_isr_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: 'Partitions reject writes with acks=all'}
+      - alert: SteleUnderReplicated
+        expr: sum by (job) (stele_under_replicated_partitions) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: 'Partitions are under-replicated'}
+      - alert: SteleBrokerFenced
+        expr: max by (job) (stele_cluster_brokers{state="fenced"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: 'A broker is fenced'}
+      - alert: SteleStaleMetadata
+        expr: stele_metadata_lag_seconds > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.instance }} has no contact with the controller'}
+      - alert: SteleUncleanElection
+        expr: sum by (job) (increase(stele_unclean_elections_total[30m])) > 0
+        labels: {severity: critical}
+        annotations: {summary: 'An unclean election may have lost records'}
+      - alert: SteleLogDirectoryOffline
+        expr: stele_log_dir_online == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: '{{ $labels.dir }} on {{ $labels.instance }} is offline'}
+      - alert: SteleDiskFull
+        expr: stele_log_dir_space_level >= 2
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: '{{ $labels.dir }} on {{ $labels.instance }} throttles or rejects writes'}
+      - alert: SteleDiskFilling
+        expr: stele_log_dir_space_level == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.dir }} on {{ $labels.instance }} will be full within hours'}
+      - alert: SteleOfflineReplicas
+        expr: stele_offline_replicas > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: 'Logs on {{ $labels.instance }} have failed'}
+      - alert: SteleDamagedSegments
+        expr: stele_log_damaged_segments > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.instance }} has damaged segments that were not repaired'}
+      - alert: SteleHangingTransaction
+        expr: sum by (job) (stele_late_transactions) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: 'A hanging transaction blocks read_committed consumers'}
+      - alert: SteleConsumerLag
+        expr: max by (job, group, topic) (stele_group_lag_seconds) > 900
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.group }} is more than 15 minutes behind in {{ $labels.topic }}'}
+      - alert: SteleUploadsFailing
+        expr: stele_tier_failing_tasks > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.instance }} cannot use the remote store'}
+      - alert: SteleUploadLag
+        expr: stele_tier_upload_lag_bytes > 10e9
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.instance }} has more than 10 GB to upload'}
+      - alert: SteleCertificateExpiring
+        expr: (stele_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.subject }} on {{ $labels.instance }} expires within 14 days'}
+      - alert: SteleHandlerPanic
+        expr: increase(stele_handler_panics_total[30m]) > 0
+        labels: {severity: warning}
+        annotations: {summary: 'A request handler of {{ $labels.instance }} panicked; please report it'}

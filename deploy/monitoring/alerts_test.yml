@@ -1,0 +1,213 @@
+# Unit tests of alerts.yml: promtool test rules alerts_test.yml
+# Each series is healthy for 20 minutes, and then shows the fault.
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - series: 'up{job="stele",instance="n1"}'
+        values: 1+0x19 0+0x20
+    alert_rule_test:
+      - {alertname: SteleNodeDown, eval_time: 21m}
+      - alertname: SteleNodeDown
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele, instance: n1}
+            exp_annotations: {summary: 'Prometheus cannot scrape n1'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_active_controller{job="stele",instance="n1"}'
+        values: 1+0x19 0+0x20
+    alert_rule_test:
+      - {alertname: SteleNoActiveController, eval_time: 20m}
+      - alertname: SteleNoActiveController
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele}
+            exp_annotations: {summary: 'No controller is active'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_offline_partitions{job="stele",instance="n1"}'
+        values: 0+0x19 17+0x20
+    alert_rule_test:
+      - {alertname: SteleOfflinePartitions, eval_time: 20m}
+      - alertname: SteleOfflinePartitions
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele}
+            exp_annotations: {summary: 'Partitions have no leader'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_under_min_isr_partitions{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleUnderMinISR, eval_time: 20m}
+      - alertname: SteleUnderMinISR
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele}
+            exp_annotations: {summary: 'Partitions reject writes with acks=all'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_under_replicated_partitions{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleUnderReplicated, eval_time: 29m}
+      - alertname: SteleUnderReplicated
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele}
+            exp_annotations: {summary: 'Partitions are under-replicated'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_cluster_brokers{job="stele",instance="n1",state="fenced"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleBrokerFenced, eval_time: 29m}
+      - alertname: SteleBrokerFenced
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele}
+            exp_annotations: {summary: 'A broker is fenced'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_metadata_lag_seconds{job="stele",instance="n1"}'
+        values: 0.5+0x19 60+0x20
+    alert_rule_test:
+      - {alertname: SteleStaleMetadata, eval_time: 20m}
+      - alertname: SteleStaleMetadata
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1}
+            exp_annotations: {summary: 'n1 has no contact with the controller'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_unclean_elections_total{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleUncleanElection, eval_time: 19m}
+      - alertname: SteleUncleanElection
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele}
+            exp_annotations: {summary: 'An unclean election may have lost records'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_log_dir_online{job="stele",instance="n1",dir="/a"}'
+        values: 1+0x19 0+0x20
+    alert_rule_test:
+      - {alertname: SteleLogDirectoryOffline, eval_time: 20m}
+      - alertname: SteleLogDirectoryOffline
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele, instance: n1, dir: /a}
+            exp_annotations: {summary: '/a on n1 is offline'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_log_dir_space_level{job="stele",instance="n1",dir="/a"}'
+        values: 1+0x19 2+0x20
+    alert_rule_test:
+      - {alertname: SteleDiskFull, eval_time: 20m}
+      - alertname: SteleDiskFull
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele, instance: n1, dir: /a}
+            exp_annotations: {summary: '/a on n1 throttles or rejects writes'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_log_dir_space_level{job="stele",instance="n1",dir="/a"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleDiskFilling, eval_time: 34m}
+      - alertname: SteleDiskFilling
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1, dir: /a}
+            exp_annotations: {summary: '/a on n1 will be full within hours'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_offline_replicas{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleOfflineReplicas, eval_time: 20m}
+      - alertname: SteleOfflineReplicas
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1}
+            exp_annotations: {summary: 'Logs on n1 have failed'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_log_damaged_segments{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleDamagedSegments, eval_time: 34m}
+      - alertname: SteleDamagedSegments
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1}
+            exp_annotations: {summary: 'n1 has damaged segments that were not repaired'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_late_transactions{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleHangingTransaction, eval_time: 24m}
+      - alertname: SteleHangingTransaction
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stele}
+            exp_annotations: {summary: 'A hanging transaction blocks read_committed consumers'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_group_lag_seconds{job="stele",instance="n1",group="g",topic="t"}'
+        values: 60+0x19 1000+0x20
+    alert_rule_test:
+      - {alertname: SteleConsumerLag, eval_time: 29m}
+      - alertname: SteleConsumerLag
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, group: g, topic: t}
+            exp_annotations: {summary: 'g is more than 15 minutes behind in t'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_tier_failing_tasks{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleUploadsFailing, eval_time: 29m}
+      - alertname: SteleUploadsFailing
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1}
+            exp_annotations: {summary: 'n1 cannot use the remote store'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_tier_upload_lag_bytes{job="stele",instance="n1"}'
+        values: 1000+0x19 20000000000+0x20
+    alert_rule_test:
+      - {alertname: SteleUploadLag, eval_time: 34m}
+      - alertname: SteleUploadLag
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1}
+            exp_annotations: {summary: 'n1 has more than 10 GB to upload'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_certificate_expiry_timestamp_seconds{job="stele",instance="n1",subject="CN=a"}'
+        values: 9000000+0x19 90000+0x20
+    alert_rule_test:
+      - {alertname: SteleCertificateExpiring, eval_time: 34m}
+      - alertname: SteleCertificateExpiring
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1, subject: CN=a}
+            exp_annotations: {summary: 'CN=a on n1 expires within 14 days'}
+  - interval: 1m
+    input_series:
+      - series: 'stele_handler_panics_total{job="stele",instance="n1"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleHandlerPanic, eval_time: 19m}
+      - alertname: SteleHandlerPanic
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1}
+            exp_annotations: {summary: 'A request handler of n1 panicked; please report it'}
