@@ -89,7 +89,7 @@ func TestUnreachableAddress(t *testing.T) {
 }
 
 func TestConditionsOfOneNode(t *testing.T) {
-	store := filepath.Join(t.TempDir(), "store")
+	store := t.TempDir()
 	c := newCluster(t, 1, "transaction.partition.verification.enable=false", "transaction.max.timeout.ms=1000",
 		"remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+store,
 		"remote.log.manager.task.interval.ms=100", "remote.log.storage.snapshot.interval.ms=200")
@@ -109,7 +109,7 @@ func TestConditionsOfOneNode(t *testing.T) {
 	c.sh("stele config set --broker 1 --delete log.dir.reserve.bytes")
 	c.healthy()
 
-	c.eventually(func() error { // the broker recreates a missing directory
+	c.eventually(func() error { // the broker may be writing there
 		if err := os.RemoveAll(store); err != nil {
 			return err
 		}

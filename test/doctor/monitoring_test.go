@@ -55,7 +55,7 @@ func TestMonitoringRulesPassPromtool(t *testing.T) {
 func TestMonitoringQueriesReturnDataFromPrometheus(t *testing.T) {
 	dir := t.TempDir()
 	pem, config := filepath.Join(dir, "node.pem"), filepath.Join(dir, "prometheus.yml")
-	c := newCluster(t, 3, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+dir+"/store")
+	c := newCluster(t, 3, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+t.TempDir())
 	n := c.nodes[2]
 	c.must(os.WriteFile(pem, pki.NewCA("ca").Issue("node", "127.0.0.1").PEM(), 0o600))
 	c.must(n.Stop(patience))
