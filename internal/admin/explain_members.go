@@ -30,7 +30,8 @@ func (x *Explanation) groupsOf(fetch *ledger.Event, events []*ledger.Event) map[
 		seen[m] = true
 	}
 	for _, member := range x.Members {
-		if m := (membership{x.Group, member.MemberID}); !seen[m] && ledger.Client(member.ClientID, member.Host) == fetch.Actor {
+		if m := (membership{x.Group, member.MemberID}); !seen[m] && ledger.Client(member.ClientID,
+			member.Host) == fetch.Actor {
 			joined[m] = time.Time{}
 		}
 	}
@@ -101,7 +102,8 @@ func (x *Explanation) remarkOnOutOfRange(p *PartitionExplanation, events []*ledg
 			" instead, which has the same client.id and host"
 		advice = "give each application its own client.id"
 	}
-	x.addRemark(e, advice, "%s-%d: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
+	x.addRemark(e, advice,
+		"%s-%d: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
 		p.Topic, p.Partition, e.Actor, fetch.Offset, fetch.LogStart, fetch.LogEnd, why)
 	x.Remarks[len(x.Remarks)-1].Uncertain = len(rivals) > 0
 }

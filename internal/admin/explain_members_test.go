@@ -51,10 +51,12 @@ func TestDiagnosesFollowTheEvidence(t *testing.T) {
 	}
 	for name, c := range map[string]struct{ got, want, not string }{
 		"librdkafka rejoins after a slow poll": {
-			explainedWith(3, join(0, "g", "a"), leave(1000, 297), join(1030, "g", "b")), "likely polled too slowly", "all is well",
+			explainedWith(3, join(0, "g", "a"), leave(1000, 297), join(1030, "g", "b")), "likely polled too slowly",
+			"all is well",
 		},
 		"a KIP-848 member rejoins with its ID": {
-			explainedWith(3, join(0, "g", "a"), leave(9000, 8000), join(9030, "g", "a")), "likely polled too slowly", "all is well",
+			explainedWith(3, join(0, "g", "a"), leave(9000, 8000), join(9030, "g", "a")), "likely polled too slowly",
+			"all is well",
 		},
 		"an idle consumer is restarted": {
 			explainedWith(3, join(0, "g", "a"), leave(9000, 8000), join(9030, "g", "b")), "all is well", "polled",
@@ -63,16 +65,20 @@ func TestDiagnosesFollowTheEvidence(t *testing.T) {
 			explainedWith(3, join(0, "g", "a"), leave(1000, 0), join(1030, "g", "b")), "all is well", "polled",
 		},
 		"another group resets after this one has stopped": {
-			explainedWith(3, join(0, "g", "a"), leave(5, 0), join(6, "other", "b"), fetch(7, 100)), "all is well", "auto.offset.reset",
+			explainedWith(3, join(0, "g", "a"), leave(5, 0), join(6, "other", "b"), fetch(7, 100)), "all is well",
+			"auto.offset.reset",
 		},
 		"another group resets when it starts": {
-			explainedWith(3, join(0, "g", "a"), join(600, "other", "b"), fetch(603, 100)), "all is well", "auto.offset.reset",
+			explainedWith(3, join(0, "g", "a"), join(600, "other", "b"), fetch(603, 100)), "all is well",
+			"auto.offset.reset",
 		},
 		"either group may have reset": {
-			explainedWith(3, join(0, "g", "a"), join(0, "other", "b"), fetch(600, 100)), "may have been a consumer of other", "see what happened",
+			explainedWith(3, join(0, "g", "a"), join(0, "other", "b"), fetch(600, 100)),
+			"may have been a consumer of other", "see what happened",
 		},
 		"this group resets when it starts": {
-			explainedWith(3, join(0, "other", "b"), join(600, "g", "a"), fetch(603, 100)), "requested offset 100", "may have been",
+			explainedWith(3, join(0, "other", "b"), join(600, "g", "a"), fetch(603, 100)), "requested offset 100",
+			"may have been",
 		},
 		"a client that commits epochs resets": {
 			explainedWith(3, join(0, "g", "a"), fetch(3, 1000)), "does not validate", "commit with leader epochs",

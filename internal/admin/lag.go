@@ -49,8 +49,8 @@ func (p *PartitionLag) TopicPartition() kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
 
-// GroupLags returns the lag of the named groups, or of all, sorted by name, within QueryTimeout. It omits unknown groups
-// and sends a few requests per broker, however many groups there are. missing is why some groups or lags are absent.
+// GroupLags returns the lag of the named groups, or of all, sorted by name, within QueryTimeout. It omits unknown
+// groups and sends a few requests per broker, however many groups there are. missing is why some data is absent.
 func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags []GroupLag, missing, err error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
@@ -203,7 +203,8 @@ func (d *Direct) commits(topics []kmsg.OffsetFetchResponseGroupTopic, names map[
 	commits := []PartitionLag{}
 	for _, t := range topics {
 		for _, p := range t.Partitions {
-			c := PartitionLag{Topic: cmp.Or(t.Topic, names[t.TopicID]), Partition: p.Partition, CommittedOffset: p.Offset}
+			c := PartitionLag{Topic: cmp.Or(t.Topic, names[t.TopicID]), Partition: p.Partition,
+				CommittedOffset: p.Offset}
 			if _, exists := d.leaders[c.TopicPartition()]; exists && p.ErrorCode == 0 && p.Offset >= 0 {
 				commits = append(commits, c)
 			}

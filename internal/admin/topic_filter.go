@@ -15,10 +15,13 @@ type PartitionFilter struct {
 	Unavailable, UnderReplicated, UnderMinISR, AtMinISR bool
 }
 
-// Matches reports whether a partition of a topic with this min.insync.replicas is selected. The zero filter selects all.
+// Matches reports whether a partition of a topic with this min.insync.replicas is selected. The zero filter selects
+// all.
 func (f PartitionFilter) Matches(p *Partition, minISR int) bool {
-	return f == PartitionFilter{} || f.Unavailable && p.Leader < 0 || f.UnderReplicated && len(p.ISR) < len(p.Replicas) ||
-		f.UnderMinISR && (p.Leader < 0 || len(p.ISR) < min(minISR, len(p.Replicas))) || f.AtMinISR && len(p.ISR) == minISR
+	return f == PartitionFilter{} || f.Unavailable && p.Leader < 0 || f.UnderReplicated &&
+		len(p.ISR) < len(p.Replicas) ||
+		f.UnderMinISR && (p.Leader < 0 || len(p.ISR) < min(minISR, len(p.Replicas))) || f.AtMinISR &&
+		len(p.ISR) == minISR
 }
 
 // FilterTopics returns the sorted names of the topics, including internal ones, that have a matching partition.
@@ -53,7 +56,8 @@ func FilterTopics(ctx context.Context, client *kgo.Client, f PartitionFilter) ([
 // addELR sets the eligible leader replicas (KIP-966). They stay empty if the brokers do not report them.
 func (t *Topic) addELR(ctx context.Context, client *kgo.Client) {
 	// Only a partition whose ISR has shrunk has any.
-	if !slices.ContainsFunc(t.Partitions, func(p Partition) bool { return len(p.ISR) < len(p.Replicas) || p.Leader < 0 }) {
+	shrunk := func(p Partition) bool { return len(p.ISR) < len(p.Replicas) || p.Leader < 0 }
+	if !slices.ContainsFunc(t.Partitions, shrunk) {
 		return
 	}
 	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
@@ -67,7 +71,8 @@ func (t *Topic) addELR(ctx context.Context, client *kgo.Client) {
 		for _, topic := range resp.Topics {
 			for _, p := range topic.Partitions {
 				if i := int(p.Partition); i >= 0 && i < len(t.Partitions) {
-					t.Partitions[i].ELR, t.Partitions[i].LastKnownELR = orEmpty(p.EligibleLeaderReplicas), orEmpty(p.LastKnownELR)
+					t.Partitions[i].ELR, t.Partitions[i].LastKnownELR = orEmpty(p.EligibleLeaderReplicas),
+						orEmpty(p.LastKnownELR)
 				}
 			}
 		}

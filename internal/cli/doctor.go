@@ -49,7 +49,8 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.BoolVar(&o.InSync, "in-sync", false, "check only that all voters, brokers and replicas are running and in sync")
+	flags.BoolVar(&o.InSync, "in-sync", false,
+		"check only that all voters, brokers and replicas are running and in sync")
 	flags.Int32Var(&node, "can-stop", 0, "check only that the quorum and all partitions can do without this `node`")
 	flags.IntVar(&o.Brokers, "brokers", 0, "also check that this many brokers are running")
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
@@ -119,7 +120,8 @@ func firstProblem(r doctor.Report) error {
 func (e *env) withConnectionFlags(cmd *cobra.Command, fix string) string {
 	prefix := "stele "
 	for _, flag := range [][2]string{
-		{"bootstrap-server", strings.Join(e.bootstrap, ",")}, {"command-config", e.commandConfig}, {"profile", e.profile},
+		{"bootstrap-server", strings.Join(e.bootstrap, ",")}, {"command-config", e.commandConfig}, {"profile",
+			e.profile},
 	} {
 		if cmd.Flags().Changed(flag[0]) {
 			prefix += "--" + flag[0] + " " + doctor.Quote(flag[1]) + " "

@@ -160,7 +160,8 @@ func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
 		c.skip("the quorum", c.quorumErr)
 		c.quorumErr = nil
 	}
-	if c.quorum != nil && slices.ContainsFunc(c.partitions, func(p partition) bool { return len(p.isr) < len(p.replicas) }) {
+	shrunk := func(p partition) bool { return len(p.isr) < len(p.replicas) }
+	if c.quorum != nil && slices.ContainsFunc(c.partitions, shrunk) {
 		var err error
 		c.adding, err = c.direct.Reassigning(ctx)
 		c.skip("reassignments", err)

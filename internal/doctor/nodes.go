@@ -143,6 +143,11 @@ func (s *snapshot) votersDown() (down []int32) {
 	return down
 }
 
+func (s *snapshot) isVoter(id int32) bool {
+	type voter = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
+	return slices.ContainsFunc(s.quorum.CurrentVoters, func(v voter) bool { return v.ReplicaID == id })
+}
+
 func (s *snapshot) quorumMargin() string {
 	voters := len(s.quorum.CurrentVoters)
 	return fmt.Sprintf("%d of %d voters follow the active controller, and %d are needed", voters-len(s.votersDown()),
@@ -164,9 +169,7 @@ func (s *snapshot) checkVoters() (found []Finding) {
 			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote", id),
 			Advice:  "add it to the voters", Fix: "stele cluster voters add " + Quote(b.Status.WithoutVote),
 		}
-		if slices.ContainsFunc(s.quorum.CurrentVoters, func(v kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
-			return v.ReplicaID == id
-		}) {
+		if s.isVoter(id) {
 			f.Evidence = append(f.Evidence, "the voter with its node id has another metadata directory")
 			f.Advice, f.Fix = "replace that voter", fmt.Sprintf("stele cluster voters remove %d && %s", id, f.Fix)
 		}

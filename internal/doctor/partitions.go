@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/display"
@@ -136,9 +134,7 @@ func (s *snapshot) checkStop(node int32) (found []Finding) {
 	}
 	if s.quorum != nil {
 		down, voters := s.votersDown(), s.quorum.CurrentVoters
-		votes := slices.ContainsFunc(voters, func(v kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
-			return v.ReplicaID == node
-		})
+		votes := s.isVoter(node)
 		if !votes && s.broker(node) == nil {
 			unsafe(fmt.Sprintf("node %d is neither a broker nor a voter of this cluster", node),
 				"check the node id with `stele cluster describe`", nil, nil)
@@ -186,7 +182,8 @@ func (s *snapshot) checkStop(node int32) (found []Finding) {
 func (s *snapshot) checkInternalTopics() (found []Finding) {
 	replicas := map[string]int{}
 	for _, p := range s.partitions {
-		if n, seen := replicas[p.id.Topic]; config.ReplicationSetting(p.id.Topic) != "" && (!seen || len(p.replicas) < n) {
+		if n, seen := replicas[p.id.Topic]; config.ReplicationSetting(p.id.Topic) != "" && (!seen ||
+			len(p.replicas) < n) {
 			replicas[p.id.Topic] = len(p.replicas)
 		}
 	}

@@ -38,7 +38,8 @@ func (s *snapshot) checkSkew() (found []Finding) {
 		}
 	}
 	for _, rack := range slices.Sorted(maps.Keys(racks)) {
-		if least, most := extremes(racks[rack], replicas); replicas[most] >= max(2*replicas[least], replicas[least]+minSkew) {
+		least, most := extremes(racks[rack], replicas)
+		if replicas[most] >= max(2*replicas[least], replicas[least]+minSkew) {
 			found = append(found, Finding{
 				Check: Skew, Severity: Warning, Nodes: []int32{most, least},
 				Summary: fmt.Sprintf("broker %d has %d replicas, and broker %d has %d", most, replicas[most], least,

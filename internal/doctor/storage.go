@@ -40,9 +40,10 @@ func (s *snapshot) checkDisks() (found []Finding) {
 		if b.Status != nil && b.Status.DamagedSegments > 0 {
 			found = append(found, Finding{
 				Check: SegmentDamaged, Severity: Warning, Nodes: []int32{id},
-				Summary: fmt.Sprintf("broker %d has %s", id, display.Plural(b.Status.DamagedSegments, "damaged segment")),
-				Advice:  "check the disk; segments are repaired if another replica has them, and this command names them",
-				Fix:     fmt.Sprintf("stele events --kind disk --node %d", id),
+				Summary: fmt.Sprintf("broker %d has %s", id, display.Plural(b.Status.DamagedSegments,
+					"damaged segment")),
+				Advice: "check the disk; segments are repaired if another replica has them, and this command names them",
+				Fix:    fmt.Sprintf("stele events --kind disk --node %d", id),
 			})
 		}
 	}
@@ -61,9 +62,10 @@ func checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool) {
 	switch {
 	case dir.State == "offline":
 		return Finding{
-			Check: DiskOffline, Severity: Critical, Nodes: f.Nodes, Summary: "the log directory " + where + " is offline",
-			Advice: "repair or replace the disk, and restart the broker; this command shows the error",
-			Fix:    fmt.Sprintf("stele events --kind disk --node %d", dir.Broker),
+			Check: DiskOffline, Severity: Critical, Nodes: f.Nodes,
+			Summary: "the log directory " + where + " is offline",
+			Advice:  "repair or replace the disk, and restart the broker; this command shows the error",
+			Fix:     fmt.Sprintf("stele events --kind disk --node %d", dir.Broker),
 		}, true
 	case level(dir) == levelReserve:
 		f.Severity, f.Summary = Critical, "the disk of "+where+" is full: writes are rejected"
@@ -83,7 +85,8 @@ func checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool) {
 	default:
 		return f, false
 	}
-	f.Evidence = []string{fmt.Sprintf("%s of %s are free; the logs in this directory take %s", display.Bytes(dir.Usable),
+	f.Evidence = []string{fmt.Sprintf("%s of %s are free; the logs in this directory take %s",
+		display.Bytes(dir.Usable),
 		display.Bytes(dir.Total), display.Bytes(dir.Size))}
 	foreign := 10*dir.Size < dir.Total-dir.Usable
 	if space != nil {

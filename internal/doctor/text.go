@@ -32,7 +32,8 @@ func fewest(found []Finding) []Finding {
 	}
 	rest := found[maxPerCheck:]
 	more := Finding{
-		Check: rest[0].Check, Severity: rest[0].Severity, Summary: fmt.Sprintf("%d more findings of this kind", len(rest)),
+		Check: rest[0].Check, Severity: rest[0].Severity, Summary: fmt.Sprintf("%d more findings of this kind",
+			len(rest)),
 		Advice: "fix the ones above and check again",
 	}
 	for _, f := range rest {

@@ -221,9 +221,9 @@ func TestGrowingTopicsAreReported(t *testing.T) {
 		x.now = x.now.Add(time.Second)
 		d.CheckDiskSpace(x.now)
 	}
-	reported := x.out.String()
+	reported := x.out.String() // other files have filled the volume
 	if n := strings.Count(reported, "log directory is full"); n != 1 ||
-		!strings.Contains(reported, "growing=\"[fast slow]\"") {
+		strings.Contains(reported, "growing=") || !strings.Contains(reported, "otherBytesPerSecond=") {
 		t.Errorf("%d lines:\n%s", n, reported)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {

@@ -39,7 +39,8 @@ func newCluster(t *testing.T, size int, settings ...string) *cluster {
 	c := &cluster{t: t}
 	var voters []string
 	for id := 1; id <= size; id++ {
-		n := &node{dir: t.TempDir(), client: harness.FreeAddr(t), controller: harness.FreeAddr(t), http: harness.FreeAddr(t)}
+		n := &node{dir: t.TempDir(), client: harness.FreeAddr(t), controller: harness.FreeAddr(t),
+			http: harness.FreeAddr(t)}
 		c.nodes, voters = append(c.nodes, n), append(voters, fmt.Sprintf("%d@%s", id, n.controller))
 		t.Cleanup(n.Kill)
 	}

@@ -30,7 +30,8 @@ func monitoringQueries(c *cluster) (queries []string) {
 	c.must(json.Unmarshal(text, &dashboard))
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
-			queries = append(queries, strings.NewReplacer("$job", "stele", "$__rate_interval", "1m").Replace(target.Expr))
+			queries = append(queries, strings.NewReplacer("$job", "stele", "$__rate_interval",
+				"1m").Replace(target.Expr))
 		}
 	}
 	rules, err := os.ReadFile(monitoring + "alerts.yml")
@@ -47,7 +48,8 @@ func monitoringQueries(c *cluster) (queries []string) {
 
 func TestMonitoringRulesPassPromtool(t *testing.T) {
 	t.Parallel()
-	if out, err := exec.Command("promtool", "test", "rules", monitoring+"alerts_test.yml").CombinedOutput(); err != nil {
+	if out, err := exec.Command("promtool", "test", "rules",
+		monitoring+"alerts_test.yml").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 }
