@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // incident is a topic and group created for one test, with a client to manipulate them.
@@ -84,6 +85,13 @@ func TestExplainBelowLogStart(t *testing.T) {
 	i.explained(admin.FindingBelowLogStart,
 		"5 records from 3 to 7 were deleted before they were consumed: the log starts at 8",
 		"earliest goes to 8, latest skips 2 records more")
+	if out := ok(t, "", "group", "explain", i.name); strings.Contains(out, "events:") ||
+		strings.Index(out, "were deleted") > strings.Index(out, "COMMITTED") {
+		t.Errorf("the diagnosis must come first, without events:\n%s", out)
+	}
+	testutil.Contains(t, ok(t, "", "group", "explain", i.name, "--verbose"), "events:")
+	ok(t, "", "consume", i.name, "--group", i.name, "--stop-at-end")
+	testutil.Contains(t, ok(t, "", "events", "--warnings", "--topic", i.name), "offset 3 is below the log start")
 }
 
 // A commit beyond the log end without an epoch has no known cause. An unknown epoch indicates a recreated topic.

@@ -104,6 +104,10 @@ func TestConditionsOfOneNode(t *testing.T) {
 	c.hang("payments")
 	c.repairs(c.finds("hanging-transaction", "payments-0 at offset 0", "producer 987654"))
 
+	// Only the abort marker follows offset 1.
+	c.sh("stele group reset-offsets done --topic payments --to 1 --execute")
+	c.serves("/metrics", `stele_group_lag_records{group="done",topic="payments"} 0`)
+
 	c.sh("stele config set --broker 1 log.dir.reserve.bytes=1000000000000000")
 	c.finds("disk-full", "writes are rejected", "log.dir.reserve.bytes is 1.0 PB")
 	c.sh("stele config set --broker 1 --delete log.dir.reserve.bytes")
