@@ -160,10 +160,11 @@ func (s *snapshot) checkVoters() (found []Finding) {
 	}
 	withoutVote := map[int32]bool{}
 	for _, b := range s.brokers {
-		if b.Status == nil || b.Status.WithoutVote == "" {
+		id := b.Broker.Broker
+		// A new controller must be in sync before it is added to the voters.
+		if b.Status == nil || b.Status.WithoutVote == "" || s.options.InSync && !s.isVoter(id) {
 			continue
 		}
-		id := b.Broker.Broker
 		f := Finding{
 			Check: NoVote, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
 			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote", id),
