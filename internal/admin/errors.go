@@ -57,6 +57,9 @@ func WrapError(what string, err error, message ...string) error {
 	return fmt.Errorf("%s: %w%s", what, err, detail)
 }
 
+// ErrNoSuchGroup is wrapped by the errors of queries about an unknown group.
+var ErrNoSuchGroup = errors.New("no such group; `stele group list` shows those that exist")
+
 // IsTopicExists reports whether err is TOPIC_ALREADY_EXISTS.
 func IsTopicExists(err error) bool { return errors.Is(err, kerr.TopicAlreadyExists) }
 

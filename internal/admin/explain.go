@@ -161,7 +161,7 @@ func explain(
 	remembered := slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Group == group })
 	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 &&
 		(x.State == "Dead" || x.State == "") {
-		return x, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
+		return x, fmt.Errorf("%s: %w", what, ErrNoSuchGroup)
 	}
 	committed.Each(func(o kadm.OffsetResponse) {
 		x.Partitions = append(x.Partitions,

@@ -60,7 +60,7 @@ func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, 
 		return Group{}, WrapError(what, err)
 	}
 	if x.State == "Dead" && len(committed) == 0 {
-		return Group{}, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
+		return Group{}, fmt.Errorf("%s: %w", what, ErrNoSuchGroup)
 	}
 	view := Group{
 		Group: group, State: x.State, Protocol: x.Protocol, Coordinator: x.Coordinator, Members: x.Members,

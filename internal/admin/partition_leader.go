@@ -26,10 +26,21 @@ var errPartitionOmitted = errors.New("the leader's response omits the partition"
 
 // fetch returns the batches at offset without waiting. The first batch may exceed maxBytes (KIP-74).
 func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
+	response, err := at.fetchIsolated(ctx, client, offset, maxBytes, 0)
+	if err != nil {
+		return nil, err
+	}
+	return response.RecordBatches, nil
+}
+
+// fetchIsolated is like fetch, with an isolation level and the partition's complete response.
+func (at partitionLeader) fetchIsolated(
+	ctx context.Context, client *kgo.Client, offset int64, maxBytes int32, isolation int8,
+) (*kmsg.FetchResponseTopicPartition, error) {
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = at.partition, offset, maxBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, maxBytes, -1
+	req.ReplicaID, req.MaxBytes, req.SessionEpoch, req.IsolationLevel = -1, maxBytes, -1, isolation
 	req.Topics = []kmsg.FetchRequestTopic{
 		{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}},
 	}
@@ -38,7 +49,7 @@ func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset 
 		return nil, cmp.Or(err, errPartitionOmitted)
 	}
 	response := &resp.Topics[0].Partitions[0]
-	return response.RecordBatches, kerr.ErrorForCode(response.ErrorCode)
+	return response, kerr.ErrorForCode(response.ErrorCode)
 }
 
 // timeOf returns the timestamp of the first record at or after offset, or nil if it cannot be read.

@@ -6,16 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -43,8 +39,8 @@ Here, --producer and --consumer check only what a client needs for existing topi
 			if err = cmp.Or(checkPrincipals(principal), err); err != nil {
 				return err
 			}
-			q := accessQuery{principal: security.ParsePrincipal(principal)}
-			if q.host, err = netip.ParseAddr(host); err != nil && host != "" {
+			q := admin.AccessQuery{Principal: security.ParsePrincipal(principal)}
+			if q.Host, err = netip.ParseAddr(host); err != nil && host != "" {
 				return usagef("--host %s: give the client's IP address", host)
 			}
 			for _, name := range []string{"bootstrap-server", "command-config", "profile"} {
@@ -53,17 +49,17 @@ Here, --producer and --consumer check only what a client needs for existing topi
 					if name == "bootstrap-server" {
 						value = strings.Join(e.bootstrap, ",")
 					}
-					q.suffix += fmt.Sprintf(" --%s %s", name, shellQuote(value))
+					q.CommandSuffix += fmt.Sprintf(" --%s %s", name, admin.ShellQuote(value))
 				}
 			}
 			for _, a := range accesses {
 				switch implicit := len(o.operations) == 0; {
 				case a.op == security.All:
 					for _, op := range a.resource.Type.Operations() {
-						q.accesses = append(q.accesses, access{op, a.resource})
+						q.Accesses = append(q.Accesses, admin.Access{Operation: op, Resource: a.resource})
 					}
 				case !implicit || a.op != security.Create:
-					q.accesses = append(q.accesses, a)
+					q.Accesses = append(q.Accesses, admin.Access{Operation: a.op, Resource: a.resource})
 				}
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
@@ -76,18 +72,6 @@ Here, --producer and --consumer check only what a client needs for existing topi
 	cmd.Flags().StringVar(&principal, "principal", "", "the client's principal, such as User:ann")
 	cmd.Flags().StringVar(&host, "host", "", "the client's IP address; without it, only ACLs for all hosts apply")
 	return cmd
-}
-
-// accessQuery is the question of `acl explain`, and the cluster's state that answers it.
-type accessQuery struct {
-	principal security.Principal
-	host      netip.Addr // zero if unknown
-	accesses  []access
-
-	suffix string // the flags with which a printed command reaches the same cluster
-
-	policy  acl.Policy
-	entries []acl.Entry // the ACLs of all principals on the resources
 }
 
 type accessView struct {
@@ -107,50 +91,25 @@ type decisionView struct {
 	ACL          *aclView  `json:"acl,omitempty"`
 }
 
-var basisText = map[acl.Basis]string{
-	acl.SuperUser:     "the principal is in super.users",
-	acl.NoResourceACL: "the resource has no ACLs, and allow.everyone.if.no.acl.found is true",
-	acl.NoAllowACL:    "no ACL allows it",
-}
-
-func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q accessQuery) (err error) {
-	var filters []admin.ACLFilter
-	for _, a := range q.accesses {
-		for _, r := range a.resources() {
-			f := admin.AllACLs
-			f.ResourceType, f.ResourceName, f.ResourcePatternType =
-				kmsg.ACLResourceType(r.Type), &r.Name, kmsg.ACLResourcePatternTypeMatch
-			filters = append(filters, f)
-		}
-	}
-	if q.entries, err = admin.ListACLs(ctx, client, filters...); err != nil {
+func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q admin.AccessQuery) error {
+	x, err := admin.ExplainAccess(ctx, client, q)
+	if err != nil {
 		return err
 	}
-	view, known := accessView{Principal: q.principal.String(), Allowed: true, Notes: []string{}}, false
-	if q.policy, known = admin.ACLPolicy(ctx, client); !known {
-		view.Notes = append(view.Notes, "super.users and allow.everyone.if.no.acl.found could not be read "+
-			"(Stele requires DESCRIBE_CONFIGS on the cluster, and Kafka hides them); their defaults are assumed")
-	}
-	if !q.host.IsValid() && slices.ContainsFunc(q.entries, func(entry acl.Entry) bool {
-		return entry.Host != "*" && (entry.Principal == view.Principal || entry.Principal == acl.Everyone.String())
-	}) {
-		view.Notes = append(view.Notes, "ACLs for specific hosts were ignored; give the client's address with --host")
-	}
+	view := accessView{Principal: q.Principal.String(), Allowed: true, Commands: x.Commands, Notes: x.Notes}
 	t := table{header: []string{"OPERATION", "RESOURCE", "NAME", "RESULT", "REASON"}}
-	for _, a := range q.accesses {
-		d := q.decide(a)
-		one := decisionView{a.op.String(), a.resource.Type.String(), a.resource.Name, d.Allowed(), d.Basis, nil}
-		result, reason := "allowed", basisText[d.Basis]
+	for _, d := range x.Decisions {
+		one := decisionView{d.Operation.String(), d.Resource.Type.String(), d.Resource.Name, d.Allowed(), d.Basis, nil}
+		result := "allowed"
 		if d.Entry != nil {
-			one.ACL, reason = new(viewOfACL(*d.Entry)), acl.Format(d.Entry)
+			one.ACL = new(viewOfACL(*d.Entry))
 		}
 		if !d.Allowed() {
 			result, view.Allowed = "denied", false
 		}
 		view.Decisions = append(view.Decisions, one)
-		t.add(one.Operation, one.ResourceType, one.ResourceName, result, reason)
+		t.add(one.Operation, one.ResourceType, one.ResourceName, result, d.Reason())
 	}
-	view.Commands = q.grantCommands()
 	if err := e.show(view, t); err != nil {
 		return err
 	}
@@ -165,83 +124,4 @@ func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q accessQue
 		e.printLine("  %s", command)
 	}
 	return errors.New("access is denied")
-}
-
-// resources returns the resources on which the operation is sufficient. The cluster stands for all topics in CREATE and
-// DELETE.
-func (a access) resources() []security.Resource {
-	if a.resource.Type == security.Topic && (a.op == security.Create || a.op == security.Delete) {
-		return []security.Resource{security.TheCluster, a.resource}
-	}
-	return []security.Resource{a.resource}
-}
-
-func (q *accessQuery) decide(a access) (d acl.Decision) {
-	var index metadata.ACLIndex
-	for i := range q.entries {
-		index = index.With(&q.entries[i])
-	}
-	for _, r := range a.resources() {
-		if d = q.policy.Decide(index, q.principal, q.host, a.op, r); d.Allowed() {
-			break
-		}
-	}
-	return d
-}
-
-// grantCommands returns the commands that allow all accesses. It applies each one to a copy of the ACLs, because a
-// change can expose another DENY, imply another operation, or end the default for a resource without ACLs.
-func (q accessQuery) grantCommands() []string {
-	q.entries = slices.Clone(q.entries)
-	commands := []string{}
-	for {
-		i := slices.IndexFunc(q.accesses, func(a access) bool { return !q.decide(a).Allowed() })
-		if i < 0 {
-			return commands
-		}
-		a := q.accesses[i]
-		if d := q.decide(a); d.Basis == acl.DenyACL {
-			denying := *d.Entry
-			commands = append(commands, "stele acl remove "+aclArguments(denying)+q.suffix)
-			q.entries = slices.DeleteFunc(q.entries, func(e acl.Entry) bool {
-				return viewOfACL(e) == viewOfACL(denying)
-			})
-			continue
-		}
-		allowing := acl.Entry{
-			ResourceType: int8(a.resource.Type), ResourceName: a.resource.Name, PatternType: metadata.ACLLiteral,
-			Principal: q.principal.String(), Host: "*", Operation: int8(a.op), PermissionType: metadata.ACLAllow,
-		}
-		commands = append(commands, "stele acl add "+aclArguments(allowing)+q.suffix)
-		q.entries = append(q.entries, allowing)
-	}
-}
-
-// aclArguments returns the flags that name exactly one ACL.
-func aclArguments(entry acl.Entry) string {
-	permission, kind := "allow", security.ResourceType(entry.ResourceType)
-	if entry.PermissionType == metadata.ACLDeny {
-		permission = "deny"
-	}
-	text := fmt.Sprintf("--%s-principal %s", permission, shellQuote(entry.Principal))
-	if entry.Host != "*" || permission == "deny" { // in a removal, an omitted host would match all
-		text += fmt.Sprintf(" --%s-host %s", permission, shellQuote(entry.Host))
-	}
-	text += fmt.Sprintf(" --operation %s --%s", flagValue(security.Operation(entry.Operation)), aclResourceFlags[kind])
-	if kind != security.Cluster {
-		text += " " + shellQuote(entry.ResourceName)
-	}
-	if entry.PatternType == metadata.ACLPrefixed {
-		text += " --resource-pattern-type prefixed"
-	}
-	return text
-}
-
-var shellSafe = regexp.MustCompile(`^[\w:./,=@+-]+$`)
-
-func shellQuote(word string) string {
-	if shellSafe.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }

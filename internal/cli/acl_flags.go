@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -15,13 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
-
-// aclResourceFlags has the flag of each resource type, as in kafka-acls.sh.
-var aclResourceFlags = map[security.ResourceType]string{
-	security.Topic: "topic", security.Group: "group", security.Cluster: "cluster",
-	security.TransactionalID: "transactional-id", security.DelegationToken: "delegation-token",
-	security.User: "user-principal",
-}
 
 // aclOptions holds the flags that select resources, operations and principals.
 type aclOptions struct {
@@ -64,14 +56,9 @@ func (o *aclOptions) addPrincipalFlags(cmd *cobra.Command) {
 	flags.StringSliceVar(&o.denyHosts, "deny-host", nil, "IP addresses or CIDR ranges of --deny-principal")
 }
 
-// flagValue converts a protocol name such as CLUSTER_ACTION to its form on the command line.
-func flagValue(name fmt.Stringer) string {
-	return strings.ReplaceAll(strings.ToLower(name.String()), "_", "-")
-}
-
 func operationNames() (names []string) {
 	for op := security.All; op <= security.TwoPhaseCommit; op++ {
-		names = append(names, flagValue(op))
+		names = append(names, admin.ACLFlagValue(op))
 	}
 	return names
 }
@@ -140,13 +127,13 @@ func (o *aclOptions) accesses() (all []access, err error) {
 			}
 		}
 		if !applies {
-			return nil, usagef("--operation %s does not apply to --%s", text, aclResourceFlags[o.resources()[0].Type])
+			return nil, usagef("--operation %s does not apply to --%s", text, admin.ACLResourceFlags[o.resources()[0].Type])
 		}
 	}
 	for _, r := range o.resources() {
 		if len(wanted[r.Type]) == 0 || r.Name == "" {
 			return nil, usagef("--%s %q: the name is empty, or none of the operations applies to it",
-				aclResourceFlags[r.Type], r.Name)
+				admin.ACLResourceFlags[r.Type], r.Name)
 		}
 		for _, op := range slices.Compact(slices.Sorted(slices.Values(wanted[r.Type]))) {
 			all = append(all, access{op, r})

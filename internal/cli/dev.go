@@ -144,7 +144,9 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 	}
 	c.printf("the cluster is ready after %s; clients: --bootstrap-server %s\n",
 		time.Since(began).Round(time.Millisecond), c.bootstrap())
+	c.printf("console: %s\n", c.nodes[0].consoleURL())
 	if o.secure {
+		c.printf("log in there as %s, with the password in %s\n", devAdminUser, c.file("secrets.json"))
 		c.printSecureHelp()
 	}
 	return c.prompt(ctx)
@@ -166,6 +168,9 @@ func (c *devCluster) bootstrap() string {
 
 func (n *devNode) addr() string     { return net.JoinHostPort("127.0.0.1", strconv.Itoa(n.port)) }
 func (n *devNode) settings() string { return n.path("properties") }
+func (n *devNode) consoleURL() string {
+	return fmt.Sprintf("http://127.0.0.1:%d/", n.port+devMetrics)
+}
 func (n *devNode) path(suffix string) string {
 	return filepath.Join(n.c.o.dataDir, fmt.Sprintf("node-%d.%s", n.id, suffix))
 }
@@ -476,14 +481,14 @@ func (c *devCluster) command(ctx context.Context, words []string) error {
 
 // status prints the process states and the output of cluster describe.
 func (c *devCluster) status(ctx context.Context) error {
-	t := table{header: []string{"NODE", "STATE", "CLIENTS", "METRICS"}}
+	t := table{header: []string{"NODE", "STATE", "CLIENTS", "CONSOLE", "METRICS"}}
 	bootstrap := ""
 	for _, n := range c.nodes {
 		state := n.state()
 		if state == "up" && bootstrap == "" {
 			bootstrap = n.addr()
 		}
-		t.add(n.id, state, n.addr(), fmt.Sprintf("http://127.0.0.1:%d/metrics", n.port+devMetrics))
+		t.add(n.id, state, n.addr(), n.consoleURL(), n.consoleURL()+"metrics")
 	}
 	c.outputMu.Lock()
 	err := c.e.show(nil, t)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -217,28 +216,11 @@ func (e *env) resetOffsets(ctx context.Context, adm *kadm.Client, group string, 
 	return nil
 }
 
-// parsePosition reads earliest, latest, an offset, a time or a duration back from now.
+// parsePosition is admin.ParsePosition with a usage error.
 func parsePosition(text string, now time.Time) (admin.Position, error) {
-	switch text {
-	case "earliest", "beginning", "start":
-		return admin.Position{Kind: admin.FromEarliest}, nil
-	case "latest", "end":
-		return admin.Position{Kind: admin.FromLatest}, nil
+	position, err := admin.ParsePosition(text, now)
+	if err != nil {
+		return position, usageError{err}
 	}
-	if number, err := strconv.ParseInt(text, 10, 64); err == nil {
-		if strings.HasPrefix(text, "+") || strings.HasPrefix(text, "-") {
-			return admin.Position{Kind: admin.FromShift, Value: number}, nil
-		}
-		return admin.Position{Kind: admin.FromOffset, Value: number}, nil
-	}
-	if back, err := time.ParseDuration(text); err == nil && back <= 0 {
-		return admin.Position{Kind: admin.FromTime, Value: now.Add(back).UnixMilli()}, nil
-	}
-	for _, layout := range []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02"} {
-		if at, err := time.ParseInLocation(layout, text, time.Local); err == nil {
-			return admin.Position{Kind: admin.FromTime, Value: at.UnixMilli()}, nil
-		}
-	}
-	return admin.Position{},
-		usagef("%q is not a position: use earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a negative duration such as -1h", text)
+	return position, nil
 }

@@ -81,6 +81,8 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 				"remote.log.storage.snapshot.credentials.enable",
 				"http.listen", "cluster.id", "metrics.max.lag.series", "metrics.max.topics",
 				"ledger.topic.enable", "producer.id.max.count",
+				"console.enable", "console.hosts", "console.listener.name", "console.remote.anonymous.enable",
+				"console.remote.plaintext.enable", "console.schema.registry.url", "console.schema.registry.user.info",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"log.scrub.bytes.per.second", "log.scrub.interval.ms",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",

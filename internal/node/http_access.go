@@ -5,11 +5,10 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"net/netip"
-	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/console"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
@@ -29,22 +28,6 @@ func (n *Node) listenHTTPSocket(network, address string) (net.Listener, error) {
 	return tls.NewListener(l, &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		return secured.Server().TLS, nil
 	}}), nil
-}
-
-// isLocalRequest reports whether a request comes from a program on this host, and not through a proxy or from a web page
-// whose host name was rebound to a loopback address.
-func isLocalRequest(r *http.Request) bool {
-	peer, err := netip.ParseAddrPort(r.RemoteAddr)
-	if err != nil || !peer.Addr().Unmap().IsLoopback() || r.Header.Get("Forwarded") != "" ||
-		r.Header.Get("X-Forwarded-For") != "" {
-		return false
-	}
-	host, _, err := net.SplitHostPort(r.Host)
-	if err != nil {
-		host = strings.Trim(r.Host, "[]")
-	}
-	addr, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && (addr.IsLoopback() || addr.IsUnspecified())
 }
 
 var errNoCredentials = errors.New("no credentials")
@@ -84,7 +67,7 @@ func (n *Node) httpPrincipal(r *http.Request, ip net.IP) (security.Principal, er
 // forAdministrators restricts h to local programs and to principals with ALTER on the cluster.
 func (n *Node) forAdministrators(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if isLocalRequest(r) {
+		if console.IsLocal(r) {
 			h.ServeHTTP(w, r)
 			return
 		}

@@ -47,10 +47,13 @@ func (n *Node) listenHTTP() error {
 	pages := telemetry.Handler(metrics, n.readiness)
 	pages.Handle("/debug/pprof/", n.forAdministrators(telemetry.Profiles()))
 	pages.Handle("GET /metrics/partitions", telemetry.LimitScrapes(http.HandlerFunc(n.partitionMetrics)))
+	if err := n.mountConsole(pages); err != nil {
+		return err
+	}
 	endpoint, err := telemetry.Start(n.listenHTTPSocket, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
 		// Kafka configurations for several nodes on one machine do not set http.listen, and must still start.
-		n.logger.Warn("no metrics or health checks: the default address is in use; set http.listen", "address", addr)
+		n.logger.Warn("no console, metrics or health checks: the default address is in use; set http.listen", "address", addr)
 		return nil
 	}
 	if errors.Is(err, syscall.EADDRINUSE) {

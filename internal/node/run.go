@@ -76,6 +76,9 @@ func (n *Node) logListeners() {
 	}
 	if addr := n.HTTPAddr(); addr != nil {
 		n.logger.Info("http", "bound", addr.String(), "paths", "/readyz /livez /metrics /debug/pprof/")
+		if n.broker != nil && n.config.Bool("console.enable") {
+			n.logger.Info("console", "url", n.consoleURL())
+		}
 	}
 	for _, l := range n.config.ControllerListeners() {
 		n.logger.Info("controller listener", "name", l.Name, "bound", fmt.Sprint(n.server.Addr(l.Name)))

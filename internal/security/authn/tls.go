@@ -186,6 +186,40 @@ func (m *tlsMaterial) handshake(ctx context.Context, conn net.Conn, address stri
 	return secured, nil
 }
 
+// SecureAnonymously performs a TLS handshake with this listener on any node, at address (host:port), without a client
+// certificate. The trust store of a listener is often only for its clients, so this also accepts the listener's own
+// certificate and those of its issuers. On failure it closes conn and returns a *HandshakeError.
+func (l *Listener) SecureAnonymously(ctx context.Context, conn net.Conn, address string) (net.Conn, error) {
+	m := l.current.Load().tls
+	host, _, _ := net.SplitHostPort(address) // the dial has accepted it
+	c := m.clientConfig(host)
+	verify := c.VerifyConnection
+	c.Certificates, c.VerifyConnection = nil, func(s tls.ConnectionState) error {
+		byIssuers := *m
+		byIssuers.base = m.base.Clone()
+		byIssuers.base.RootCAs = x509.NewCertPool()
+		for _, pair := range m.pairs {
+			chain := chainOf(pair)
+			if chain[0].Equal(s.PeerCertificates[0]) {
+				return nil
+			}
+			for _, issuer := range chain[1:] {
+				byIssuers.base.RootCAs.AddCert(issuer)
+			}
+		}
+		if byIssuers.clientConfig(host).VerifyConnection(s) == nil {
+			return nil
+		}
+		return verify(s)
+	}
+	secured := tls.Client(conn, c)
+	if err := secured.HandshakeContext(ctx); err != nil {
+		_ = conn.Close() // the handshake error is the one to report
+		return nil, &HandshakeError{Address: address, Err: err}
+	}
+	return secured, nil
+}
+
 // HandshakeError reports a failed TLS handshake with a server.
 type HandshakeError struct {
 	Address string

@@ -1,0 +1,291 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
+)
+
+// The queries in this file serve paginated views. They take the partitions or groups of one page and send requests
+// directly to the leaders and coordinators, so their cost does not depend on the size of the cluster, and a hung broker
+// affects only its own part of the result.
+
+// TopicState is the metadata of a topic.
+type TopicState struct {
+	Name       string
+	ID         kadm.TopicID
+	Internal   bool
+	Partitions []PartitionState // indexed by partition
+}
+
+// PartitionState is the metadata of a partition. Leader is -1 if there is none.
+type PartitionState struct {
+	kafka.TopicPartition
+	TopicID             kadm.TopicID
+	Leader, LeaderEpoch int32
+	Replicas, ISR       []int32
+}
+
+func (p PartitionState) atLeader() partitionLeader {
+	return partitionLeader{p.TopicID, p.Topic, p.Partition, p.Leader}
+}
+
+// ListTopicStates returns the named topics, or all that the client may describe, sorted by name. It fails if a named
+// topic is unknown or denied.
+func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) ([]TopicState, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	for _, name := range names {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	resp, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		return nil, WrapError("list topics", err)
+	}
+	var topics []TopicState
+	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
+		topic := TopicState{Name: stringOrEmpty(t.Topic), ID: t.TopicID, Internal: t.IsInternal}
+		if err := kerr.ErrorForCode(t.ErrorCode); err != nil {
+			return nil, WrapError("describe topic "+topic.Name, err)
+		}
+		for _, p := range t.Partitions {
+			topic.Partitions = append(topic.Partitions, PartitionState{
+				TopicPartition: kafka.TopicPartition{Topic: topic.Name, Partition: p.Partition}, TopicID: t.TopicID,
+				Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: p.ISR,
+			})
+		}
+		slices.SortFunc(topic.Partitions, func(a, b PartitionState) int { return cmp.Compare(a.Partition, b.Partition) })
+		topics = append(topics, topic)
+	}
+	slices.SortFunc(topics, func(a, b TopicState) int { return strings.Compare(a.Name, b.Name) })
+	return topics, nil
+}
+
+// PartitionNumbers maps partitions to an offset or a size.
+type PartitionNumbers map[kafka.TopicPartition]int64
+
+// Of returns the number of a partition, or -1 if it is unknown.
+func (n PartitionNumbers) Of(at kafka.TopicPartition) int64 {
+	if value, ok := n[at]; ok {
+		return value
+	}
+	return -1
+}
+
+// queryEachLeader calls query concurrently for each leader of the partitions, within QueryTimeout, and merges the
+// results. The error names the leaders that failed.
+func queryEachLeader(ctx context.Context, what string, partitions []PartitionState,
+	query func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error),
+) (all PartitionNumbers, missing error) {
+	byLeader := map[int32]map[string][]int32{}
+	for _, p := range partitions {
+		if p.Leader < 0 {
+			continue
+		}
+		if byLeader[p.Leader] == nil {
+			byLeader[p.Leader] = map[string][]int32{}
+		}
+		byLeader[p.Leader][p.Topic] = append(byLeader[p.Leader][p.Topic], p.Partition)
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var queries sync.WaitGroup
+	all = PartitionNumbers{}
+	for leader, topics := range byLeader {
+		queries.Go(func() {
+			found, err := query(ctx, leader, topics)
+			mu.Lock()
+			defer mu.Unlock()
+			if maps.Copy(all, found); err != nil {
+				missing = errors.Join(missing, describeTimeout(WrapError(fmt.Sprint(what, " on broker ", leader), err)))
+			}
+		})
+	}
+	queries.Wait()
+	return all, missing
+}
+
+// Special timestamps for OffsetsAt.
+const (
+	AtHighWatermark int64 = -1
+	AtLogStart      int64 = -2
+)
+
+// OffsetsAt returns the first offset at or after a timestamp (Unix ms, AtHighWatermark or AtLogStart) of each
+// partition. It omits partitions without a leader or without such an offset. missing names the leaders that failed.
+func OffsetsAt(
+	ctx context.Context, client *kgo.Client, partitions []PartitionState, timestamp int64,
+) (offsets PartitionNumbers, missing error) {
+	return queryEachLeader(ctx, "list offsets", partitions,
+		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
+			return listOffsetsOn(ctx, client.Broker(int(leader)), topics, timestamp, -1)
+		})
+}
+
+func listOffsetsOn(
+	ctx context.Context, broker *kgo.Broker, topics map[string][]int32, timestamp int64, replicaID int32,
+) (PartitionNumbers, error) {
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.ReplicaID, req.TimeoutMillis = replicaID, int32(QueryTimeout.Milliseconds())
+	for topic, partitions := range topics {
+		t := kmsg.ListOffsetsRequestTopic{Topic: topic}
+		for _, id := range partitions {
+			p := kmsg.NewListOffsetsRequestTopicPartition()
+			p.Partition, p.Timestamp = id, timestamp
+			t.Partitions = append(t.Partitions, p)
+		}
+		req.Topics = append(req.Topics, t)
+	}
+	resp, err := req.RequestWith(ctx, broker)
+	if err != nil {
+		return nil, err
+	}
+	found := PartitionNumbers{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode)); p.ErrorCode == 0 && p.Offset >= 0 {
+				found[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+			}
+		}
+	}
+	return found, err
+}
+
+// ReplicaEnds returns the log end offset of each replica of a partition, in the order of p.Replicas. It is -1 for a
+// broker that does not respond and, without DESCRIBE on the cluster, for followers.
+func ReplicaEnds(ctx context.Context, client *kgo.Client, p PartitionState) []int64 {
+	const debugReplicaID = -2 // may query followers
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	ends := make([]int64, len(p.Replicas))
+	var queries sync.WaitGroup
+	for i, id := range p.Replicas {
+		queries.Go(func() {
+			found, _ := listOffsetsOn(ctx, client.Broker(int(id)), map[string][]int32{p.Topic: {p.Partition}},
+				AtHighWatermark, debugReplicaID)
+			ends[i] = found.Of(p.TopicPartition)
+		})
+	}
+	queries.Wait()
+	return ends
+}
+
+// LeaderSizes returns the bytes of each partition on its leader's disk. It is empty without DESCRIBE on the cluster.
+func LeaderSizes(ctx context.Context, client *kgo.Client, partitions []PartitionState) PartitionNumbers {
+	sizes, _ := queryEachLeader(ctx, "describe log directories", partitions,
+		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
+			req := kmsg.NewPtrDescribeLogDirsRequest()
+			for topic, ids := range topics {
+				req.Topics = append(req.Topics, kmsg.DescribeLogDirsRequestTopic{Topic: topic, Partitions: ids})
+			}
+			resp, err := req.RequestWith(ctx, client.Broker(int(leader)))
+			if err != nil {
+				return nil, err
+			}
+			found := PartitionNumbers{}
+			for _, dir := range resp.Dirs {
+				for _, r := range newLogDir(leader, &dir).Replicas {
+					at := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+					found[at] = max(found[at], r.Size) // a future replica is listed separately
+				}
+			}
+			return found, nil
+		})
+	return sizes
+}
+
+// EligibleLeaders returns the ELR (KIP-966) of count partitions of a topic, starting at first.
+func EligibleLeaders(
+	ctx context.Context, client *kgo.Client, topic string, first, count int32,
+) (map[int32][]int32, error) {
+	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
+	req.Topics, req.ResponsePartitionLimit = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: topic}}, count
+	req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: topic, Partition: first}
+	resp, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		return nil, WrapError("describe the partitions of "+topic, err)
+	}
+	eligible := map[int32][]int32{}
+	for _, t := range resp.(*kmsg.DescribeTopicPartitionsResponse).Topics {
+		for _, p := range t.Partitions {
+			eligible[p.Partition] = p.EligibleLeaderReplicas
+		}
+	}
+	return eligible, nil
+}
+
+// GroupCommit is one committed offset of a group. LeaderEpoch is -1 if the commit has none.
+type GroupCommit struct {
+	Group string
+	kafka.TopicPartition
+	Offset      int64
+	LeaderEpoch int32
+}
+
+// CommitsIn returns the offsets that the groups have committed in the topics, sorted by group. missing names the
+// coordinators that failed.
+func CommitsIn(
+	ctx context.Context, client *kgo.Client, groups []ListedGroup, topics []TopicState,
+) (commits []GroupCommit, missing error) {
+	const groupsPerRequest = 1000
+	names, wanted := map[[16]byte]string{}, map[string]bool{}
+	for _, t := range topics {
+		names[t.ID], wanted[t.Name] = t.Name, true
+	}
+	byCoordinator := map[int32][]kmsg.OffsetFetchRequestGroup{}
+	for _, g := range groups {
+		requested := kmsg.NewOffsetFetchRequestGroup()
+		requested.Group = g.Group // and all its topics, because most groups have no commits in a given one
+		byCoordinator[g.Coordinator] = append(byCoordinator[g.Coordinator], requested)
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var queries sync.WaitGroup
+	add := func(g *kmsg.OffsetFetchResponseGroup) {
+		for _, t := range g.Topics {
+			name := cmp.Or(t.Topic, names[t.TopicID])
+			for _, p := range t.Partitions {
+				if wanted[name] && p.ErrorCode == 0 && p.Offset >= 0 {
+					at := kafka.TopicPartition{Topic: name, Partition: p.Partition}
+					commits = append(commits, GroupCommit{g.Group, at, p.Offset, p.LeaderEpoch})
+				}
+			}
+		}
+	}
+	for coordinator, requested := range byCoordinator {
+		queries.Go(func() {
+			for chunk := range slices.Chunk(requested, groupsPerRequest) {
+				req := kmsg.NewPtrOffsetFetchRequest()
+				req.Groups = chunk
+				resp, err := req.RequestWith(ctx, client.Broker(int(coordinator)))
+				mu.Lock()
+				if err != nil {
+					what := fmt.Sprint("fetch committed offsets from broker ", coordinator)
+					missing = errors.Join(missing, describeTimeout(WrapError(what, err)))
+					mu.Unlock()
+					return
+				}
+				for i := range resp.Groups {
+					add(&resp.Groups[i])
+				}
+				mu.Unlock()
+			}
+		})
+	}
+	queries.Wait()
+	slices.SortStableFunc(commits, func(a, b GroupCommit) int { return strings.Compare(a.Group, b.Group) })
+	return commits, missing
+}

@@ -1,0 +1,35 @@
+package admin
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// ParsePosition reads earliest, latest, an offset, a shift such as -10, a time, or a duration back from now such as -1h.
+// A time without a zone is in the location of now.
+func ParsePosition(text string, now time.Time) (Position, error) {
+	switch text {
+	case "earliest", "beginning", "start":
+		return Position{Kind: FromEarliest}, nil
+	case "latest", "end":
+		return Position{Kind: FromLatest}, nil
+	}
+	if number, err := strconv.ParseInt(text, 10, 64); err == nil {
+		if strings.HasPrefix(text, "+") || strings.HasPrefix(text, "-") {
+			return Position{Kind: FromShift, Value: number}, nil
+		}
+		return Position{Kind: FromOffset, Value: number}, nil
+	}
+	if back, err := time.ParseDuration(text); err == nil && back <= 0 {
+		return Position{Kind: FromTime, Value: now.Add(back).UnixMilli()}, nil
+	}
+	for _, layout := range []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02"} {
+		if at, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
+			return Position{Kind: FromTime, Value: at.UnixMilli()}, nil
+		}
+	}
+	return Position{},
+		fmt.Errorf("%q is not a position: use earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a negative duration such as -1h", text)
+}

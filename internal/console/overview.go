@@ -1,0 +1,74 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/doctor"
+)
+
+type brokerRow struct {
+	admin.Broker
+	Leads, Replicas, OutOfSync int
+}
+
+type diskRow struct {
+	admin.LogDir
+	Percent int64
+	Tone    string
+}
+
+func overviewPage(r *request) error {
+	r.live = true
+	// Doctor must see the advertised addresses as any client does, and tell a hung broker from an unreachable one.
+	direct, err := r.h.newClient(r.cluster, r.session, kgo.Dialer(r.cluster.Dial))
+	if err != nil {
+		return err
+	}
+	defer direct.Close()
+	view := struct {
+		Report  doctor.Report
+		Checked bool
+		Cluster admin.Cluster
+		Running int
+		Brokers []brokerRow
+		Disks   []diskRow
+	}{}
+	var checking sync.WaitGroup
+	var unchecked error
+	checking.Go(func() { view.Report, unchecked = doctor.Check(r.ctx, direct, doctor.Options{}) })
+	loads, unlisted := admin.BrokerLoads(r.ctx, r.client)
+	ctx, cancel := context.WithTimeout(r.ctx, admin.QueryTimeout)
+	defer cancel()
+	view.Cluster, err = admin.DescribeCluster(ctx, r.client, admin.ControllerAccess{})
+	checking.Wait()
+	if unlisted != nil && unchecked != nil {
+		return unlisted
+	}
+	view.Checked = unchecked == nil
+	r.incomplete(unchecked, cmp.Or(unlisted, err))
+	for _, b := range loads {
+		view.Brokers = append(view.Brokers, brokerRow{b.Broker, b.Leads, b.Replicas, b.OutOfSync})
+		if !b.Fenced {
+			view.Running++
+		}
+	}
+	slices.SortFunc(view.Brokers, func(a, b brokerRow) int { return cmp.Compare(a.Broker.Broker, b.Broker.Broker) })
+	for _, dir := range view.Cluster.LogDirs {
+		row := diskRow{LogDir: dir, Percent: -1}
+		if dir.Total > 0 && dir.Usable >= 0 {
+			row.Percent = int64(100 * float64(dir.Total-dir.Usable) / float64(dir.Total))
+		}
+		if dir.DiskSpace != nil {
+			row.Tone = map[string]string{"soft limit": "warning", "reserve": "critical"}[dir.DiskSpace.Level]
+		}
+		view.Disks = append(view.Disks, row)
+	}
+	slices.SortStableFunc(view.Disks, func(a, b diskRow) int { return cmp.Compare(a.Broker, b.Broker) })
+	return r.render("overview", "Overview", view)
+}
