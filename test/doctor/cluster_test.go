@@ -159,7 +159,8 @@ func (c *cluster) serves(path string, words ...string) {
 	})
 }
 
-// finds waits until doctor fails with exactly these checks, in this order, and the words in its findings.
+// finds waits until doctor fails with exactly these checks, in this order, and the words in its findings. The
+// console's overview must show the same.
 func (c *cluster) finds(checks string, words ...string) (found []doctor.Finding) {
 	c.t.Helper()
 	c.eventually(func() error {
@@ -177,6 +178,10 @@ func (c *cluster) finds(checks string, words ...string) (found []doctor.Finding)
 		}
 		return contains(fmt.Sprint(found), words...)
 	})
+	for check := range strings.FieldsSeq(checks) {
+		words = append(words, `data-check="`+check+`"`)
+	}
+	c.serves("/", words...)
 	return found
 }
 

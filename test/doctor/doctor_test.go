@@ -53,6 +53,7 @@ func TestOutages(t *testing.T) {
 
 	c.nodes[2].Kill()
 	c.prints("stele doctor | head -3", "[no-controller]", "node 3 at")
+	c.serves("/", `data-check="no-controller"`)
 	c.start(2)
 	c.start(3)
 	c.healthy()
@@ -185,4 +186,5 @@ func TestHealthyClusterUnderLoadHasNoFindings(t *testing.T) {
 		})
 		c.sh(fmt.Sprintf("stele topic create empty-%d; stele doctor --timeout 1m", i))
 	}
+	c.serves("/", "The cluster is healthy.")
 }
