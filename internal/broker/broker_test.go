@@ -373,11 +373,11 @@ func TestUnservedFeatureIsNamed(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.change(func() { f.registerCode = 35 })
-	f.append(true, version(), &metadata.FeatureLevelRecord{Name: "share.version", FeatureLevel: 2})
+	f.append(true, version(), &metadata.FeatureLevelRecord{Name: "future.version", FeatureLevel: 2})
 	b, _ := startBroker(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	for !strings.Contains(b.Rejection(), "share.version 2") {
+	for !strings.Contains(b.Rejection(), "future.version 2") {
 		select {
 		case <-ctx.Done():
 			t.Fatalf("rejected for %q", b.Rejection())
@@ -385,7 +385,7 @@ func TestUnservedFeatureIsNamed(t *testing.T) {
 		}
 	}
 	f.change(func() { f.registerCode = 0 })
-	f.append(true, &metadata.FeatureLevelRecord{Name: "share.version"}, unfenced())
+	f.append(true, &metadata.FeatureLevelRecord{Name: "future.version"}, unfenced())
 	if err := b.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}

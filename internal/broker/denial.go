@@ -52,6 +52,10 @@ func isDenial(resp kmsg.Response) bool {
 		if len(resp.Topics) > 0 && len(resp.Topics[0].Partitions) > 0 {
 			code = resp.Topics[0].Partitions[0].ErrorCode
 		}
+	case *kmsg.InitializeShareGroupStateResponse:
+		if len(resp.Topics) > 0 && len(resp.Topics[0].Partitions) > 0 {
+			code = resp.Topics[0].Partitions[0].ErrorCode
+		}
 	case *kmsg.WriteTxnMarkersResponse:
 		for _, marker := range resp.Markers {
 			if len(marker.Topics) > 0 && len(marker.Topics[0].Partitions) > 0 {

@@ -208,11 +208,13 @@ log.dirs=%s
 default.replication.factor=%d
 offsets.topic.replication.factor=%d
 transaction.state.log.replication.factor=%d
+share.coordinator.state.topic.replication.factor=%d
 transaction.state.log.min.isr=%d
+share.coordinator.state.topic.min.isr=%d
 min.insync.replicas=%d
 `, n.id, n.id, listener, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics,
 			filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)),
-			copies, copies, copies, max(1, copies-1), max(1, copies-1))
+			copies, copies, copies, copies, max(1, copies-1), max(1, copies-1), max(1, copies-1))
 		have, err := os.ReadFile(n.settings())
 		switch {
 		case errors.Is(err, os.ErrNotExist):

@@ -222,7 +222,7 @@ func TestLogDumpOfUnknownRecords(t *testing.T) {
 		{"\x00\x03\x00\x01g", "\x00\x07\x01"},      // ConsumerGroupMetadata of version 7
 		{"\x00\x03\x00\x09g", "\x00\x00\x01"},      // truncated key
 		{"\x00\x05\x00\x01g\x00\x01m", "\x00\x00"}, // a member without a body
-		{"\x00\x0a\x00\x01g\x00\x01m", "\x00\x00\x01"},
+		{"\x00\x0a\x00\x01g\x00\x01m", "\x00\x00\x00\x01\x01\x01\x00"},
 		{"", "x"},
 	} {
 		if err := b.Append(1, []byte(kv[0]), []byte(kv[1]), nil); err != nil {

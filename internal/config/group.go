@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -13,15 +14,15 @@ var groupDefs = []Def{
 		Doc: "Heartbeat interval of consumer group members."},
 	{Name: "consumer.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.consumer.session.timeout.ms"),
 		Doc: "Time without a heartbeat after which a consumer group member is removed."},
-	{Name: "share.auto.offset.reset", Type: String, Default: new("latest"), Check: resetStrategy, Support: needsShare,
+	{Name: "share.auto.offset.reset", Type: String, Default: new("latest"), Check: resetStrategy,
 		Doc: "Where a share group starts on a partition it has not read: latest, earliest, or by_duration with an ISO 8601 duration."},
-	{Name: "share.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Alternates: synonym("group.share.heartbeat.interval.ms"), Support: needsShare,
+	{Name: "share.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Alternates: synonym("group.share.heartbeat.interval.ms"),
 		Doc: "Heartbeat interval of share group members."},
-	{Name: "share.isolation.level", Type: String, Default: new("read_uncommitted"), Check: oneOf("read_committed", "read_uncommitted"), Support: needsShare,
+	{Name: "share.isolation.level", Type: String, Default: new("read_uncommitted"), Check: oneOf("read_committed", "read_uncommitted"),
 		Doc: "Whether a share group reads records of open transactions."},
-	{Name: "share.record.lock.duration.ms", Type: Int, Default: new("30000"), Check: atLeast(1000), Alternates: synonym("group.share.record.lock.duration.ms"), Support: needsShare,
+	{Name: "share.record.lock.duration.ms", Type: Int, Default: new("30000"), Check: atLeast(1000), Alternates: synonym("group.share.record.lock.duration.ms"),
 		Doc: "How long a record delivered to a member of a share group stays locked."},
-	{Name: "share.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.share.session.timeout.ms"), Support: needsShare,
+	{Name: "share.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.share.session.timeout.ms"),
 		Doc: "Time without a heartbeat after which a share group member is removed."},
 	{Name: "streams.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Alternates: synonym("group.streams.heartbeat.interval.ms"), Support: needsStreams,
 		Doc: "Heartbeat interval of streams group members."},
@@ -30,12 +31,12 @@ var groupDefs = []Def{
 	{Name: "streams.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.streams.session.timeout.ms"), Support: needsStreams,
 		Doc: "Time without a heartbeat after which a streams group member is removed."},
 	{Name: "consumer.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.consumer.assignment.interval.ms"), Doc: "Minimum interval between assignments of a consumer group."},
-	{Name: "errors.deadletterqueue.copy.record.enable", Type: Boolean, Default: new("false"), Support: needsShare, Doc: "Whether an undeliverable record's content is copied to the dead letter topic."},
-	{Name: "errors.deadletterqueue.topic.name", Type: String, Default: new(""), Support: needsShare, Doc: "Dead letter topic of a share group; empty for none."},
-	{Name: "share.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.share.assignment.interval.ms"), Support: needsShare, Doc: "Minimum interval between assignments of a share group."},
-	{Name: "share.delivery.count.limit", Type: Int, Default: new("5"), Check: atLeast(2), Alternates: synonym("group.share.delivery.count.limit"), Support: needsShare, Doc: "Maximum delivery attempts per record in a share group."},
-	{Name: "share.partition.max.record.locks", Type: Int, Default: new("2000"), Check: atLeast(100), Alternates: synonym("group.share.partition.max.record.locks"), Support: needsShare, Doc: "Maximum locked records per share partition."},
-	{Name: "share.renew.acknowledge.enable", Type: Boolean, Default: new("true"), Support: needsShare, Doc: "Whether members of a share group may renew their locks."},
+	{Name: "errors.deadletterqueue.copy.record.enable", Type: Boolean, Default: new("false"), Doc: "Whether an undeliverable record's content is copied to the dead letter topic."},
+	{Name: "errors.deadletterqueue.topic.name", Type: String, Default: new(""), Doc: "Dead letter topic of a share group; empty for none."},
+	{Name: "share.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.share.assignment.interval.ms"), Doc: "Minimum interval between assignments of a share group."},
+	{Name: "share.delivery.count.limit", Type: Int, Default: new("5"), Check: atLeast(2), Alternates: synonym("group.share.delivery.count.limit"), Doc: "Maximum delivery attempts per record in a share group."},
+	{Name: "share.partition.max.record.locks", Type: Int, Default: new("2000"), Check: atLeast(100), Alternates: synonym("group.share.partition.max.record.locks"), Doc: "Maximum locked records per share partition."},
+	{Name: "share.renew.acknowledge.enable", Type: Boolean, Default: new("true"), Doc: "Whether members of a share group may renew their locks."},
 	{Name: "streams.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.streams.assignment.interval.ms"), Support: needsStreams, Doc: "Minimum interval between assignments of a streams group."},
 	{Name: "streams.assignor.name", Type: String, Default: new("sticky"), Alternates: synonym("group.streams.assignors"), Support: needsStreams, Doc: "Assignor of a streams group."},
 	{Name: "streams.initial.rebalance.delay.ms", Type: Int, Default: new("3000"), Check: atLeast(0), Alternates: synonym("group.streams.initial.rebalance.delay.ms"), Support: needsStreams, Doc: "Time a new streams group waits for more members."},
@@ -49,6 +50,29 @@ var resetStrategy = Check{"latest, earliest or by_duration:<PnDTnHnMn.nS>", func
 }}
 
 var durationReset = regexp.MustCompile(`(?i)^by_duration:P(\+?\d+D)?(T(\+?\d+H)?(\+?\d+M)?(\+?\d+(\.\d{0,9})?S)?)?$`)
+
+// ShareOffsetReset converts a valid value of share.auto.offset.reset. It returns -1 for latest and -2 for earliest, like
+// the timestamps of ListOffsets, and otherwise the duration in ms.
+func ShareOffsetReset(text string) int64 {
+	parts := durationReset.FindStringSubmatch(text)
+	switch {
+	case text == "earliest":
+		return -2
+	case parts == nil:
+		return -1
+	}
+	ms := 0.0
+	for _, unit := range []struct {
+		part int
+		ms   float64
+	}{{1, 86400e3}, {3, 3600e3}, {4, 60e3}, {5, 1e3}} {
+		if part := parts[unit.part]; part != "" {
+			n, _ := strconv.ParseFloat(part[:len(part)-1], 64) // out of range: infinity
+			ms += n * unit.ms
+		}
+	}
+	return int64(min(ms, 1<<62))
+}
 
 // groupBounds maps group settings to the broker settings that limit them.
 var groupBounds = []struct{ setting, min, max string }{

@@ -14,13 +14,18 @@ func ReplicationSetting(topic string) string {
 		return "offsets.topic.replication.factor"
 	case kafka.TransactionTopic:
 		return "transaction.state.log.replication.factor"
+	case kafka.ShareTopic:
+		return "share.coordinator.state.topic.replication.factor"
 	}
 	return ""
 }
 
-// TransactionMinISR returns min.insync.replicas for __transaction_state with that replication factor.
-func TransactionMinISR(c *Broker, factor int) int {
-	const setting = "transaction.state.log.min.isr"
+// StateMinISR returns min.insync.replicas for __transaction_state or __share_group_state with that replication factor.
+func StateMinISR(c *Broker, topic string, factor int) int {
+	setting := "transaction.state.log.min.isr"
+	if topic == kafka.ShareTopic {
+		setting = "share.coordinator.state.topic.min.isr"
+	}
 	if c.IsSet(setting) {
 		return c.Int(setting)
 	}
@@ -41,8 +46,9 @@ func ReplicationRepair(c *Broker, topic string, replicas, brokers int) string {
 	file := fmt.Sprintf("%s-rf%d.json", strings.TrimLeft(topic, "_"), factor)
 	command := fmt.Sprintf("stele partition reassign plan %s --replication-factor %d --save %s && "+
 		"stele partition reassign execute %[3]s", topic, factor, file)
-	// A minimum that equals the replication factor would stop transactions at every restart.
-	if minISR := TransactionMinISR(c, factor); topic == kafka.TransactionTopic && minISR < factor {
+	// A minimum that equals the replication factor would stop the coordinator at every restart.
+	if minISR := StateMinISR(c, topic, factor); minISR < factor &&
+		(topic == kafka.TransactionTopic || topic == kafka.ShareTopic) {
 		command += fmt.Sprintf(" && stele config set --topic %s min.insync.replicas=%d", topic, minISR)
 	}
 	return command

@@ -48,7 +48,6 @@ func text(s *string) string {
 var ours = map[string]bool{
 	"node.id": true, "process.roles": true, "listeners": true, "controller.listener.names": true, "log.dir": true,
 	"log.dirs": true,
-	"share.coordinator.state.topic.replication.factor": true, "share.coordinator.state.topic.min.isr": true,
 }
 
 // needRestart are the settings that are dynamic in Kafka and read-only in Stele.

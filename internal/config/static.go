@@ -182,6 +182,10 @@ func (b *Broker) crossCheck() error {
 			"group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms",
 			"must not be above group.consumer.session.timeout.ms",
 		},
+		{
+			"group.share.heartbeat.interval.ms", "group.share.session.timeout.ms",
+			"must not be above group.share.session.timeout.ms",
+		},
 	} {
 		if b.Long(bound.low) > b.Long(bound.high) {
 			return fault(bound.low, bound.reason)

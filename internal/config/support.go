@@ -33,7 +33,6 @@ const (
 var (
 	jvmTuning      = Support{Tuning, "it tunes Kafka's JVM implementation"}
 	tierPlugin     = Support{Tuning, "Stele has no tiered storage plug-ins; remote.log.storage.url names the store"}
-	needsShare     = Support{Inactive, "share groups are not supported"}
 	needsStreams   = Support{Inactive, "streams groups are not supported"}
 	needsTelemetry = Support{Inactive, "client telemetry is not supported"}
 	javaPlugin     = unsupported("Stele cannot load Java plug-in classes")

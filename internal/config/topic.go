@@ -35,7 +35,7 @@ var topicDefs = []Def{
 		Doc: "Level used when compression.type is zstd."},
 	{Name: "delete.retention.ms", Type: Long, Default: new("86400000"), Check: atLeast(0), Alternates: synonym("log.cleaner.delete.retention.ms"),
 		Doc: "How long a compacted topic keeps the tombstone of a deleted key."},
-	{Name: "errors.deadletterqueue.group.enable", Type: Boolean, Default: new("false"), Support: needsShare,
+	{Name: "errors.deadletterqueue.group.enable", Type: Boolean, Default: new("false"),
 		Doc: "Allow share groups to use this topic as a dead letter queue."},
 	{Name: "file.delete.delay.ms", Type: Long, Default: new("60000"), Check: atLeast(0), Alternates: synonym("log.segment.delete.delay.ms"),
 		Doc: "Delay before the files of a deleted segment are removed from disk."},

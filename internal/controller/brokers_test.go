@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -60,7 +61,7 @@ func TestM018_registration_checks(t *testing.T) {
 			t.Errorf("%s: %v", name, r.Err)
 		}
 	}
-	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "share.version", FeatureLevel: 1}})
+	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "future.version", FeatureLevel: 1}})
 	// An unsupported feature finalized before a takeover does not block registration.
 	if r := k.c.RegisterBroker(k.at(), registration(1, 1)); r.Err != nil {
 		t.Errorf("a finalized feature that nobody serves: %v", r.Err)
@@ -450,8 +451,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 func TestM005_bootstrap_records(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	if got := kinds(
-		k.log); got != "BeginTransaction FeatureLevel FeatureLevel FeatureLevel FeatureLevel Config EndTransaction" {
+	if got := kinds(k.log); got != "BeginTransaction "+strings.Repeat("FeatureLevel ", 5)+"Config EndTransaction" {
 		t.Error(got)
 	}
 	if k.c.Image().MetadataVersion() != metadata.LevelLatest {
@@ -461,10 +461,10 @@ func TestM005_bootstrap_records(t *testing.T) {
 		t.Error("activated again:", kinds(r.Records))
 	}
 	k.replay([]metadata.Record{
-		&metadata.BeginTransactionRecord{}, &metadata.FeatureLevelRecord{Name: "share.version", FeatureLevel: 1},
+		&metadata.BeginTransactionRecord{}, &metadata.FeatureLevelRecord{Name: "future.version", FeatureLevel: 1},
 	})
 	r := k.must(k.c.Activate(k.at(), metadata.LevelLatest))
-	if kinds(r.Records) != "AbortTransaction" || k.c.Image().Feature("share.version") != 0 {
+	if kinds(r.Records) != "AbortTransaction" || k.c.Image().Feature("future.version") != 0 {
 		t.Error(kinds(r.Records))
 	}
 	if fmt.Sprint(k.c.NextDeadline()) == "" {

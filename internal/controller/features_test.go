@@ -146,16 +146,16 @@ func TestM017_transaction_version_down(t *testing.T) {
 func TestReleaseUpgradeFinalizesSupportedFeatures(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	share, kraft := featureUpdate{metadata.FeatureShare, 2, 1}, featureUpdate{metadata.FeatureKRaftVersion, 1, 1}
+	streams, kraft := featureUpdate{metadata.FeatureStreams, 1, 1}, featureUpdate{metadata.FeatureKRaftVersion, 1, 1}
 	r := k.must(k.updateFeatures(2, featureUpdate{
 		metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1,
-	}, kraft, share))
+	}, kraft, streams))
 	img, skipped := k.c.Image(), r.Reply.(UpdateFeaturesReply).Skipped
-	if img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureShare) != 0 || len(skipped) != 1 {
-		t.Errorf("records %s, skipped %v; want kraft.version raised and share.version skipped", kinds(r.Records),
+	if img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureStreams) != 0 || len(skipped) != 1 {
+		t.Errorf("records %s, skipped %v; want kraft.version raised and streams.version skipped", kinds(r.Records),
 			skipped)
 	}
-	for _, u := range []featureUpdate{share, {metadata.FeatureKRaftVersion, 0, 2}} {
+	for _, u := range []featureUpdate{streams, {metadata.FeatureKRaftVersion, 0, 2}} {
 		if r := k.updateFeatures(2, u); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
 			t.Errorf("%v: got %v, want a rejection", u, r.Err)
 		}

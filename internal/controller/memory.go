@@ -65,7 +65,8 @@ func (c *Controller) createsCoordinatorTopic(req *kmsg.CreateTopicsRequest) bool
 	}
 	name, partitions := req.Topics[0].Topic, int(req.Topics[0].NumPartitions)
 	return name == "__consumer_offsets" && partitions == c.opt.Static.Int("offsets.topic.num.partitions") ||
-		name == "__transaction_state" && partitions == c.opt.Static.Int("transaction.state.log.num.partitions")
+		name == "__transaction_state" && partitions == c.opt.Static.Int("transaction.state.log.num.partitions") ||
+		name == "__share_group_state" && partitions == c.opt.Static.Int("share.coordinator.state.topic.num.partitions")
 }
 
 // topicBytes estimates the memory that topics take on a node like this one. If the node is also a broker, that includes

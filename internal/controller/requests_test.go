@@ -88,18 +88,15 @@ func TestEnablingELRKeepsTopicSettings(t *testing.T) {
 }
 
 func TestSettingsWithoutAnEffectAreRejected(t *testing.T) {
-	const unsupported = "errors.deadletterqueue.group.enable"
+	const unsupported = "streams.num.standby.replicas"
 	t.Parallel()
 	k := clusterAt(t, metadata.LevelLatest)
-	k.topic("t", []int32{1})
-	k.want("topic", codeOf(k.setConfig(metadata.ResourceTopic, "t", unsupported, "true")), "INVALID_CONFIG")
-	k.want("new topic", codeOf(k.create(withConfig(createRequest("n", 1, 1), unsupported, new("true")))),
-		"INVALID_CONFIG")
+	k.want("new value", codeOf(k.setConfig(metadata.ResourceGroup, "g", unsupported, "1")), "INVALID_CONFIG")
 	// A value that was taken over from Kafka does not block other changes.
 	k.replay([]metadata.Record{&metadata.ConfigRecord{
-		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: unsupported, Value: new("true"),
+		ResourceType: metadata.ResourceGroup, ResourceName: "g", Name: unsupported, Value: new("1"),
 	}})
-	k.want("other setting", codeOf(k.setConfig(metadata.ResourceTopic, "t", "retention.ms", "1")), "ok")
+	k.want("other setting", codeOf(k.setConfig(metadata.ResourceGroup, "g", "share.delivery.count.limit", "3")), "ok")
 }
 
 func TestDeleteTopicsReportsEachTopicOnce(t *testing.T) {

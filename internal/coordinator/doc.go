@@ -1,5 +1,5 @@
-// Package coordinator runs the group and transaction state machines on the partitions of their internal topics. It
-// loads a shard when this broker becomes the partition's leader, feeds it events, appends its records under the
+// Package coordinator runs the group, transaction and share state machines on the partitions of their internal topics.
+// It loads a shard when this broker becomes the partition's leader, feeds it events, appends its records under the
 // expected leader epoch, and sends replies once the high watermark has passed them. Start with host.go, then shard.go.
 //
 // One goroutine owns each shard. Records are replayed before they are appended, so the next request sees them. If the

@@ -22,7 +22,8 @@ const (
 	jobTimeout        = 10 * time.Second
 )
 
-// machine is the state machine that a runner drives: *group.Shard or *txn.Shard. R is its record type.
+// machine is the state machine that a runner drives: *group.Shard, *txn.Shard or *share.Shard. R is its record
+// type.
 type machine[R any] interface {
 	Replay(offset, producerID int64, rec R)
 	ReplayEndTxn(offset, producerID int64, commit bool)

@@ -26,6 +26,10 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 	}
 	j := &join{to, client, req, protocolsOf(req)}
 
+	if s.replicated.shares[req.Group].exists() {
+		fx.Reply(to, joinError(ErrInconsistentGroupProtocol, req.MemberID))
+		return fx
+	}
 	consumers := s.replicated.consumers[req.Group]
 	if consumers.exists() && len(consumers.members.Newest()) > 0 {
 		s.joinConsumers(now, consumers, j, &fx)

@@ -183,7 +183,7 @@ func (b *heartbeatUpdate) findGroup() error {
 	if b.g.exists() {
 		return nil
 	}
-	if b.req.MemberEpoch > 0 {
+	if b.req.MemberEpoch > 0 || b.s.replicated.shares[b.req.Group].exists() {
 		return ErrGroupIDNotFound
 	}
 	if b.g == nil {

@@ -92,6 +92,8 @@ func (s *Shard) ListGroups(now time.Time, states, types []string) []ListedGroup 
 		l := ListedGroup{Group: id, State: Empty, Type: ClassicType}
 		if consumers := s.replicated.consumers[id]; consumers.exists() {
 			l.ProtocolType, l.State, l.Type = consumerProtocolType, consumers.state(), ConsumerType
+		} else if shares := s.replicated.shares[id]; shares.exists() {
+			l.ProtocolType, l.State, l.Type = ShareType, shares.stateName(), ShareType
 		} else if g := s.group(now, id); g != nil {
 			l.ProtocolType, l.State = g.protocolType, g.state
 		} else if !s.simpleGroup(id) {
@@ -132,6 +134,9 @@ func (s *Shard) groupIDs(now time.Time) []string {
 	for id := range s.replicated.consumers {
 		ids = append(ids, id)
 	}
+	for id := range s.replicated.shares {
+		ids = append(ids, id)
+	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
@@ -158,6 +163,12 @@ func (s *Shard) Stats() Stats {
 	for _, g := range s.replicated.consumers {
 		if g.exists() {
 			st.Groups[g.state()]++
+			st.Members += len(g.members.Newest())
+		}
+	}
+	for _, g := range s.replicated.shares {
+		if g.exists() {
+			st.Groups[g.stateName()]++
 			st.Members += len(g.members.Newest())
 		}
 	}
@@ -197,7 +208,9 @@ func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 	var fx Effects
 	reply := &DeleteReply{Group: id}
 	g, consumers := s.group(now, id), s.replicated.consumers[id]
-	switch {
+	switch shares := s.replicated.shares[id]; {
+	case shares.exists():
+		s.ShareGroups().delete(now, shares, reply, &fx)
 	case g == nil && !consumers.exists() && !s.replicated.hasOffsets(id):
 		reply.Err = ErrGroupIDNotFound
 	case g != nil && g.state != Empty, consumers.exists() && len(consumers.members.Newest()) > 0:

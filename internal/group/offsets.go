@@ -142,6 +142,9 @@ func (s *Shard) checkCommitter(now time.Time, c committer) error {
 	if consumers := s.replicated.consumers[c.group]; consumers.exists() {
 		return s.checkConsumerCommitter(consumers, c)
 	}
+	if s.replicated.shares[c.group].exists() {
+		return ErrGroupIDNotFound
+	}
 	g := s.group(now, c.group)
 	if g == nil && !s.replicated.hasOffsets(c.group) {
 		if c.generation >= 0 {

@@ -21,8 +21,8 @@ const (
 	maxGroupMetadataVersion = 4
 )
 
-// A Record is one record of __consumer_offsets: an OffsetCommitRecord, a GroupMetadataRecord, or one of the consumer
-// groups' records. Records are immutable once made.
+// A Record is one record of __consumer_offsets: an OffsetCommitRecord, a GroupMetadataRecord, or a record of a
+// consumer group or share group. Records are immutable once made.
 type Record interface {
 	appendKey(w *recordWriter)
 	appendValue(w *recordWriter) (tombstone bool)
@@ -138,6 +138,9 @@ func DecodeRecord(key, value []byte) (Record, error) {
 	default:
 		var known bool
 		if rec, known, err = decodeConsumerRecord(typ, &r, value); !known {
+			rec, known, err = decodeShareRecord(typ, &r, value)
+		}
+		if !known {
 			return nil, &UnknownRecordTypeError{Type: typ}
 		}
 	}

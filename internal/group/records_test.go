@@ -183,9 +183,9 @@ func TestG059_tombstones_and_unknown_types(t *testing.T) {
 		t.Errorf("a tombstone is written as %x, %v", value, err)
 	}
 	var unknown *UnknownRecordTypeError
-	if _, err := DecodeRecord(unhex(t, "000b 0002 6731"), []byte{0, 0}); !errors.As(err, &unknown) ||
-		unknown.Type != 11 {
-		t.Errorf("a share group's record: %v", err)
+	if _, err := DecodeRecord(unhex(t, "0063 0002 6731"), []byte{0, 0}); !errors.As(err, &unknown) ||
+		unknown.Type != 99 {
+		t.Errorf("a record of an unknown type: %v", err)
 	}
 	for _, c := range []struct{ name, key, value string }{
 		{"no key", "", "0000"},

@@ -28,6 +28,7 @@ type (
 type replicated struct {
 	groups    *shard.Table[string, *GroupMetadataValue]
 	consumers map[string]*consumerGroup // by group; vacant entries are dropped
+	shares    map[string]*shareGroup    // by group; vacant entries are dropped
 	offsets   map[string]*offsetTable   // by group; vacant entries are dropped
 	// pending holds offsets of open transactions, by producer id.
 	pending map[int64]*pendingTable
@@ -42,6 +43,7 @@ func newReplicated(h *shard.Account) *replicated {
 		held:      h,
 		groups:    shard.NewTable(shard.Watch[string, *GroupMetadataValue]{Size: groupValueBytes, Held: h.Add}),
 		consumers: map[string]*consumerGroup{},
+		shares:    map[string]*shareGroup{},
 		offsets:   map[string]*offsetTable{},
 		pending:   map[int64]*pendingTable{},
 		open:      map[string]map[kafka.TopicPartition]int{},
@@ -70,6 +72,7 @@ func (r *replicated) replay(offset, producerID int64, rec Record) {
 		}
 	default:
 		r.replayConsumer(offset, rec)
+		r.replayShare(offset, rec)
 	}
 }
 

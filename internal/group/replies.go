@@ -1,6 +1,9 @@
 package group
 
-import "github.com/stelelog/stele/internal/shard"
+import (
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/shard"
+)
 
 // Aliases of the reply types in package shard.
 type (
@@ -148,6 +151,9 @@ func (*OffsetDeleteReply) Failed(err error) Response { return &OffsetDeleteReply
 type DeleteReply struct {
 	Group string
 	Err   error
+	// ShareState, if not empty, means that a share group has not been deleted yet. The caller must delete the state of
+	// these partitions, report that with ShareGroups.Deleted, and try again.
+	ShareState []kafka.TopicIDPartition
 }
 
 // Failed returns err as the group's error.

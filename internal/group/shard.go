@@ -52,6 +52,12 @@ type Config struct {
 	// ConsumerSettings returns the settings of a KIP-848 group. Nil selects Kafka's defaults.
 	ConsumerSettings func(image *metadata.Image, group string) ConsumerSettings
 
+	// ShareMaxSize is the largest number of members of a share group. Default 200.
+	ShareMaxSize int
+
+	// ShareSettings is like ConsumerSettings, for share groups.
+	ShareSettings func(image *metadata.Image, group string) ConsumerSettings
+
 	// Memory limits the total state of the shards that share it. Nil means no limit.
 	Memory *shard.Memory
 
@@ -80,6 +86,7 @@ func (c Config) withDefaults() Config {
 	orDuration(&c.RegexRefreshInterval, 10*time.Minute)
 	orInt(&c.MaxSize, 1<<31-1)
 	orInt(&c.ConsumerMaxSize, 1<<31-1)
+	orInt(&c.ShareMaxSize, 200)
 	if len(c.ConsumerAssignors) == 0 {
 		c.ConsumerAssignors = Assignors()
 	}
@@ -123,10 +130,18 @@ type Shard struct {
 type softState struct {
 	groups    map[string]*classicGroup
 	consumers map[string]*softConsumer
+	shares    map[string]*softShare
 	timers    timers
 	retention timer
 	writes    map[WriteID]finish
 	lastWrite WriteID
+}
+
+func newSoftState() softState {
+	return softState{
+		groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{}, shares: map[string]*softShare{},
+		writes: map[WriteID]finish{},
+	}
 }
 
 // A finish is called with the outcome of a write; err is nil if it was committed.
@@ -141,10 +156,7 @@ func NewShard(config Config) *Shard {
 		image:       metadata.EmptyImage(),
 		topicHashes: map[kafka.UUID][]byte{},
 		replicated:  newReplicated(h),
-		soft: softState{
-			groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{},
-			writes: map[WriteID]finish{},
-		},
+		soft:        newSoftState(),
 	}
 }
 
@@ -200,6 +212,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 		}
 	}
 	s.consumersLoaded(now)
+	s.ShareGroups().loaded(now)
 	s.soft.retention.fire = (*Shard).fireRetention
 	s.soft.timers.set(&s.soft.retention, now.Add(s.config.RetentionCheckInterval))
 	return fx
@@ -221,10 +234,7 @@ func (s *Shard) Unload() Effects {
 		}
 		g.state = Dead
 	}
-	s.soft = softState{
-		groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{},
-		writes: map[WriteID]finish{},
-	}
+	s.soft = newSoftState()
 	return fx
 }
 

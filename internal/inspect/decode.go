@@ -34,6 +34,8 @@ func decoderFor(path string) decoder {
 		return decodeGroup
 	case strings.HasPrefix(dir, "__transaction_state-"):
 		return decodeTransaction
+	case strings.HasPrefix(dir, "__share_group_state-"):
+		return decodeShareState
 	case strings.HasPrefix(dir, "__cluster_metadata-"), strings.HasSuffix(absolute, ".checkpoint"):
 		return decodeMetadata
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/share"
 )
 
 // object is a JSON object whose members keep their order.
@@ -119,12 +120,12 @@ var groupSchemas = map[int16]recordSchema{
 	7:  {"ConsumerGroupTargetAssignmentMember", memberKey{}, group.ConsumerTargetMemberValue{}, 0},
 	8:  {"ConsumerGroupCurrentMemberAssignment", memberKey{}, group.ConsumerCurrentValue{}, 0},
 	9:  {"ShareGroupPartitionMetadata", groupIDKey{}, nil, 0},
-	10: {"ShareGroupMemberMetadata", memberKey{}, nil, 0},
-	11: {"ShareGroupMetadata", groupIDKey{}, nil, 0},
-	12: {"ShareGroupTargetAssignmentMetadata", groupIDKey{}, nil, 0},
-	13: {"ShareGroupTargetAssignmentMember", memberKey{}, nil, 0},
-	14: {"ShareGroupCurrentMemberAssignment", memberKey{}, nil, 0},
-	15: {"ShareGroupStatePartitionMetadata", groupIDKey{}, nil, 0},
+	10: {"ShareGroupMemberMetadata", memberKey{}, group.ShareMemberValue{}, 0},
+	11: {"ShareGroupMetadata", groupIDKey{}, group.ShareGroupValue{}, 0},
+	12: {"ShareGroupTargetAssignmentMetadata", groupIDKey{}, group.ShareTargetValue{}, 0},
+	13: {"ShareGroupTargetAssignmentMember", memberKey{}, group.ShareTargetMemberValue{}, 0},
+	14: {"ShareGroupCurrentMemberAssignment", memberKey{}, group.ShareCurrentValue{}, 0},
+	15: {"ShareGroupStatePartitionMetadata", groupIDKey{}, group.ShareStateValue{}, 0},
 	16: {"ConsumerGroupRegularExpression", regexKey{}, group.ConsumerRegexValue{}, 0},
 	17: {"StreamsGroupMetadata", groupIDKey{}, nil, 0},
 	19: {"StreamsGroupMemberMetadata", memberKey{}, nil, 0},
@@ -141,6 +142,20 @@ func decodeTransaction(_ record.Batch, r *record.Record) (string, any) {
 		return "unknown", undecoded{"unknown key type in __transaction_state", r.Key, r.Value}
 	}
 	return transactionSchema.name, transactionSchema.describe(r)
+}
+
+// shareSchemas has the record types of __share_group_state.
+var shareSchemas = []recordSchema{
+	{"ShareSnapshot", share.Key{}, share.State{}, 0},
+	{"ShareUpdate", share.Key{}, share.Update{}, 0},
+}
+
+func decodeShareState(_ record.Batch, r *record.Record) (string, any) {
+	if len(r.Key) < 2 || int(binary.BigEndian.Uint16(r.Key)) >= len(shareSchemas) {
+		return "unknown", undecoded{"unknown key type in __share_group_state", r.Key, r.Value}
+	}
+	schema := shareSchemas[r.Key[1]]
+	return schema.name, schema.describe(r)
 }
 
 // decodeKeptGroup describes a record of a group that is not classic.

@@ -37,6 +37,7 @@ const (
 	EpochlessCommit Kind = "epochless-commit"  // an offset was committed without a leader epoch
 	CommitMovedBack Kind = "commit-moved-back" // a committed offset decreased
 	OffsetRemoved   Kind = "offset-removed"    // a committed offset expired or was deleted
+	Undelivered     Kind = "undelivered"       // a share group gave up on records
 	ConfigChange    Kind = "config"            // a setting was changed
 	Admin           Kind = "admin"             // an administrative request changed a topic, group or node
 	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
@@ -54,7 +55,7 @@ func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security, Throttle, Tier, Recovery,
+		Security, Throttle, Tier, Recovery, Undelivered,
 	}
 }
 

@@ -173,6 +173,17 @@ func (OffsetRemovedInfo) describe(Reason) (Kind, Cost, string) {
 	return OffsetRemoved, Cost{}, "committed offset removed"
 }
 
+// UndeliveredInfo holds offsets, inclusive, that a share group no longer delivers although no member accepted them.
+type UndeliveredInfo struct {
+	FirstOffset   int64 `detail:"firstOffset"`
+	LastOffset    int64 `detail:"lastOffset"`
+	DeliveryCount int32 `detail:"deliveryCount"`
+}
+
+func (p UndeliveredInfo) describe(Reason) (Kind, Cost, string) {
+	return Undelivered, Cost{Records: p.LastOffset - p.FirstOffset + 1}, "share group gave up on records"
+}
+
 // ThrottleInfo describes a client that exceeded a quota. A rejected connection has no principal and no throttle time.
 type ThrottleInfo struct {
 	Quota      string `detail:"quota"` // such as producer_byte_rate

@@ -59,6 +59,15 @@ const (
 	GroupDeleted       Reason = "group-deleted"
 )
 
+// Reasons of Undelivered, and of other events of share groups.
+const (
+	DeliveryLimitReached Reason = "delivery-limit-reached"
+	DeadLetterFailed     Reason = "dead-letter-failed"
+	ShareStateTruncated  Reason = "share-state-truncated" // of CommitMovedBack
+	ShareOffsetsReset    Reason = "share-offsets-reset"   // of Admin
+	ShareOffsetsDeleted  Reason = "share-offsets-deleted" // of Admin
+)
+
 // Reasons of Admin and ConfigChange.
 const (
 	TopicCreated             Reason = "topic-created"
@@ -176,6 +185,12 @@ var descriptions = map[Reason]string{
 	OffsetDeleted:      "a client deleted it (OffsetDelete)",
 	GroupDeleted:       "a client deleted the group (DeleteGroups)",
 
+	DeliveryLimitReached: "the records reached share.delivery.count.limit",
+	DeadLetterFailed:     "the records were not written to the dead letter queue",
+	ShareStateTruncated:  "the log was truncated; the records that now have these offsets will be delivered",
+	ShareOffsetsReset:    "share group offset reset",
+	ShareOffsetsDeleted:  "share group offsets deleted",
+
 	TopicCreated:             "topic created",
 	TopicDeleted:             "topic deleted",
 	PartitionsAdded:          "partitions added",
@@ -254,6 +269,8 @@ var levels = map[Reason]slog.Level{
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
 	SegmentDamaged: slog.LevelWarn, SegmentUnrepaired: slog.LevelError,
+
+	DeadLetterFailed: slog.LevelWarn, ShareStateTruncated: slog.LevelWarn,
 
 	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
 	RemoteObjectDamaged: slog.LevelError,

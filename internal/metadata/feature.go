@@ -31,6 +31,7 @@ const (
 	LevelELR               Level = 23
 	LevelELRByDefault      Level = 26
 	LevelCordonedDirs      Level = 30
+	LevelDeadLetters       Level = 31
 	LevelCIDR              Level = 32
 	LevelUnregisterCtl     Level = 33
 	LevelLatest            Level = 33
@@ -132,7 +133,7 @@ var features = []Feature{
 	{FeatureGroup, 0, 1, 1, 22},
 	{FeatureKRaftVersion, 0, 1, 0, LevelMin},
 	{FeatureMetadataVersion, int16(LevelMin), int16(LevelLatest), int16(LevelLatest), LevelMin},
-	{FeatureShare, 0, 0, 0, 28},
+	{FeatureShare, 0, 2, 2, 28},
 	{FeatureStreams, 0, 0, 0, 29},
 	{FeatureTransaction, 0, 2, 2, 24},
 }

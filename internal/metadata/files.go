@@ -190,6 +190,9 @@ func BootstrapRecords(level Level) []Record {
 	out := []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: int16(level)}}
 	for _, f := range features {
 		if f.Name != FeatureMetadataVersion && f.Name != FeatureKRaftVersion && f.Default > 0 && level >= f.From {
+			if f.Name == FeatureShare && level < LevelDeadLetters {
+				f.Default = 1
+			}
 			out = append(out, &FeatureLevelRecord{Name: f.Name, FeatureLevel: f.Default})
 		}
 	}

@@ -123,7 +123,7 @@ func (f *footprint) add(v reflect.Value) {
 	case reflect.Slice:
 		element := v.Type().Elem()
 		f.bytes += int64(v.Len()) * int64(element.Size())
-		if element.Kind() != reflect.Uint8 {
+		if element.Kind() != reflect.Uint8 && element.Kind() != reflect.Int8 {
 			f.elements += int64(v.Len())
 			for i := range v.Len() {
 				f.add(v.Index(i))

@@ -102,6 +102,9 @@ func (r *Request) DetachedContext() context.Context {
 	return r.conn.srv.running
 }
 
+// OnDisconnect runs f on its own goroutine when the request's connection closes, unless stop is called first.
+func (r *Request) OnDisconnect(f func()) (stop func() bool) { return context.AfterFunc(r.conn.ctx, f) }
+
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
 

@@ -239,5 +239,5 @@ func (c *conn) decodeFrame(r *Request) error {
 		return err
 	}
 	defer r.ReleaseAdmission()
-	return r.Hold(handlingCost(r), false)
+	return r.Hold(handlingCost(r), r.Key == wire.KeyShareFetch)
 }

@@ -153,7 +153,9 @@ func (n *Node) startBroker() error {
 			ConsumerAssignors: n.config.ConsumerAssignors(),
 			NoUpgrade:         !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
 			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"),
-			ConsumerSettings:     consumerSettings(n.config, n.id),
+			ConsumerSettings:     groupSettings(n.config, n.id, group.ConsumerType),
+			ShareMaxSize:         n.config.Int("group.share.max.size"),
+			ShareSettings:        groupSettings(n.config, n.id, group.ShareType),
 		},
 		Now: n.opts.Now, CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
 	})
@@ -174,6 +176,7 @@ func (n *Node) startBroker() error {
 		LeaderlessLogs: n.replicas.LeaderlessLogs, OnCandidates: n.replicas.SetCandidates, Logger: n.logger,
 	})
 	n.startTransactions()
+	n.startShareGroups()
 	n.lag = broker.NewLagMonitor(n.broker, n.config.InterBrokerListener(), n.groups.Commits)
 	n.onStop(n.lag.Close)
 	n.image.Store(new(n.broker.Image))
@@ -220,15 +223,15 @@ func mayMigrate(c *config.Broker, direction string) bool {
 	return policy == "bidirectional" || policy == direction
 }
 
-// consumerSettings returns a function that resolves a group's config, falling back to the broker's.
-func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image, string) group.ConsumerSettings {
+// groupSettings returns a function that resolves the config of a group of the given type, falling back to the broker's.
+func groupSettings(static *config.Broker, nodeID int32, typ string) func(*metadata.Image, string) group.ConsumerSettings {
 	return func(image *metadata.Image, id string) group.ConsumerSettings {
 		own := image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})
 		values := broker.Layers(image, static, nodeID).Group(own)
 		return group.ConsumerSettings{
-			SessionTimeout:     values.Duration("consumer.session.timeout.ms"),
-			HeartbeatInterval:  values.Duration("consumer.heartbeat.interval.ms"),
-			AssignmentInterval: values.Duration("consumer.assignment.interval.ms"),
+			SessionTimeout:     values.Duration(typ + ".session.timeout.ms"),
+			HeartbeatInterval:  values.Duration(typ + ".heartbeat.interval.ms"),
+			AssignmentInterval: values.Duration(typ + ".assignment.interval.ms"),
 		}
 	}
 }
@@ -285,6 +288,7 @@ func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
 	n.replicas.Apply(image, delta)
 	n.groups.Apply(n.id, n.replicas, image, delta)
 	n.txns.Apply(n.id, n.replicas, image, delta)
+	n.shareCoordinator.Apply(n.id, n.replicas, image, delta)
 	return nil
 }
 

@@ -19,7 +19,7 @@ func (n *Node) warnOfTooFewReplicas(image *metadata.Image) {
 			brokers++
 		}
 	}
-	for _, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, ledger.Topic} {
+	for _, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, kafka.ShareTopic, ledger.Topic} {
 		topic, ok := image.Topic(name)
 		if !ok {
 			continue

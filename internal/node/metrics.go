@@ -375,6 +375,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		n.collectGroups(s)
 		n.collectLag(s)
 		n.collectTransactions(s)
+		n.collectShares(s)
 		n.collectCoordinators(s)
 	}
 }
@@ -512,6 +513,7 @@ func (n *Node) collectTransactions(s telemetry.Sink) {
 func (n *Node) collectCoordinators(s telemetry.Sink) {
 	for topic, a := range map[string]coordinator.Activity{
 		kafka.GroupTopic: n.groups.Activity(), kafka.TransactionTopic: n.txns.Activity(),
+		kafka.ShareTopic: n.shareCoordinator.Activity(),
 	} {
 		s.Value(metricShardsOut, float64(a.Loading), "topic", topic, "state", "loading")
 		s.Value(metricShardsOut, float64(a.Failed), "topic", topic, "state", "failed")

@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/sharefetch"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/vfs"
@@ -55,6 +56,9 @@ type Node struct {
 	groups           *coordinator.Runtime
 	txns             *coordinator.Transactions
 	txnChannel       *broker.TxnChannel
+	shares           *sharefetch.Manager
+	shareCoordinator *coordinator.Shares
+	shareChannel     *broker.ShareChannel
 	lag              *broker.LagMonitor
 	broker           *broker.Broker
 	failed           chan error
@@ -363,6 +367,7 @@ func (n *Node) Ready(ctx context.Context) error {
 	n.brokerAPI.Open(server.Node{
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas,
 		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel, Tier: n.tier,
+		Shares: n.shares, ShareCoordinator: n.shareCoordinator, ShareChannel: n.shareChannel,
 		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
 		CheckSecurity: n.checkSecurityChange, Status: n.addStatus,
 	})

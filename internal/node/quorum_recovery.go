@@ -138,7 +138,7 @@ func (s *Stopped) reportReplicas(
 // topicDefaults returns the settings with which a broker creates topics.
 func topicDefaults(c *config.Broker) map[string]rebuild.TopicDefaults {
 	all := map[string]rebuild.TopicDefaults{"": {ReplicationFactor: c.Int("default.replication.factor")}}
-	for _, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, ledger.Topic} {
+	for _, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, kafka.ShareTopic, ledger.Topic} {
 		factor := c.Int(config.ReplicationSetting(name))
 		if topic, ok := server.InternalTopic(c, name, factor); ok {
 			configs := map[string]string{}

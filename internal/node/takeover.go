@@ -35,7 +35,7 @@ type takeover struct {
 	clean bool
 	// problems block the takeover. kept lists data that is preserved but not supported.
 	problems, kept []string
-	// IDs of share and streams groups
+	// IDs of streams groups
 	otherGroups map[string]bool
 	unlock      func()
 }
@@ -211,7 +211,7 @@ func (t *takeover) check(ctx context.Context) error {
 		}
 	}
 	if n := len(t.otherGroups); n > 0 {
-		t.keep("records of %d share or streams groups without members: %s", n,
+		t.keep("records of %d streams groups without members: %s", n,
 			strings.Join(slices.Sorted(maps.Keys(t.otherGroups)), " "))
 	}
 	return nil
@@ -321,12 +321,12 @@ func (t *takeover) latestValues(name, dir string, wanted func(key []byte) bool) 
 }
 
 // memberKeys maps the __consumer_offsets key types of unsupported group members to the group type.
-var memberKeys = map[int16]string{10: "share", 19: "streams"}
+var memberKeys = map[int16]string{19: "streams"}
 
-// servedGroupKey reports whether a key type belongs to offsets, classic groups or KIP-848 groups.
-func servedGroupKey(typ int16) bool { return typ <= 8 || typ == 16 }
+// servedGroupKey reports whether a key type belongs to offsets, classic groups, KIP-848 groups or share groups.
+func servedGroupKey(typ int16) bool { return typ <= 16 }
 
-// groups records a problem for each share or streams group that has members.
+// groups records a problem for each streams group that has members.
 func (t *takeover) groups(name, dir string) error {
 	values, err := t.latestValues(name, dir, func(key []byte) bool {
 		typ, _, ok := groupKey(key)
@@ -344,7 +344,7 @@ func (t *takeover) groups(name, dir string) error {
 		}
 	}
 	for _, group := range slices.Sorted(maps.Keys(members)) {
-		t.problem("%s has %d members: this version serves classic and consumer groups only; stop them under Apache Kafka first",
+		t.problem("%s has %d members: this version does not serve streams groups; stop them under Apache Kafka first",
 			group, members[group])
 	}
 	return nil

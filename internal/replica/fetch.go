@@ -105,7 +105,22 @@ func (r *FetchResult) bytes() (n int) {
 // while waiting.
 func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	res := m.fetch(ctx, req)
-	consumer, throttled := req.ReplicaID < 0, 0
+	m.countFetch(res, req.ReplicaID < 0)
+	return res
+}
+
+// Peek is a consumer's Fetch that does not wait and does not count as traffic.
+func (m *Manager) Peek(req FetchRequest) *FetchResult {
+	res := &FetchResult{Partitions: make([]FetchedPartition, len(req.Partitions))}
+	m.readAll(&req, res)
+	return res
+}
+
+// CountFetch counts the result of Peek as traffic. The caller may have shortened its records.
+func (m *Manager) CountFetch(res *FetchResult) { m.countFetch(res, true) }
+
+func (m *Manager) countFetch(res *FetchResult, consumer bool) {
+	throttled := 0
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
 		if f.throttled && !consumer {
@@ -119,7 +134,6 @@ func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	if throttled > 0 {
 		m.leaderRate.charge(throttled, m.now())
 	}
-	return res
 }
 
 func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {

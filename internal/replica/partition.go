@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
@@ -448,6 +449,18 @@ func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bo
 
 // MaxBatchBytes returns the topic's max.message.bytes.
 func (p *Partition) MaxBatchBytes() int { return int(p.log().Config().MaxMessageBytes) }
+
+// LeaderEpochs returns the log's leader epoch history, oldest first. On a leader it ends with the current epoch.
+func (p *Partition) LeaderEpochs() []epoch.Entry {
+	role, v := p.roleAndView()
+	defer v.Release()
+	if epochs, _, err := v.Epochs.Assign(role.LeaderEpoch, role.EpochStart); err == nil {
+		if latest, ok := v.Epochs.Latest(); !ok || latest.Epoch < role.LeaderEpoch {
+			return epochs.Entries()
+		}
+	}
+	return v.Epochs.Entries()
+}
 
 // WatchHighWatermark calls fn with the high watermark after each change of the partition, until cancel. fn is called
 // without locks, on the goroutine that made the change; calls may overlap and come out of order, so keep the greatest.

@@ -40,6 +40,12 @@ func (f *FetchedPartition) remoteAborted() []log.AbortedTxn {
 	return f.remote.Aborted
 }
 
+// Pending reports whether the records are in the remote tier and not available yet. A later read may return them.
+func (f *FetchedPartition) Pending() bool { return f.pending }
+
+// Remote reports whether the records are in the remote tier.
+func (f *FetchedPartition) Remote() bool { return f.pending || f.remote != nil }
+
 // pending reports whether a partition waits for the remote tier.
 func (r *FetchResult) pending() bool {
 	for i := range r.Partitions {

@@ -16,6 +16,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/share"
+	"github.com/stelelog/stele/internal/sharefetch"
 	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/txn"
 )
@@ -85,6 +87,18 @@ var sentinels = []struct {
 	{group.ErrUnknownMemberID, kerr.UnknownMemberID},
 	{group.ErrUnknownServer, kerr.UnknownServerError},
 	{group.ErrUnstableOffsetCommit, kerr.UnstableOffsetCommit},
+
+	{share.ErrInvalidRequest, kerr.InvalidRequest},
+	{share.ErrInvalidRecordState, kerr.InvalidRecordState},
+	{share.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch},
+	{share.ErrFencedStateEpoch, kerr.FencedStateEpoch},
+	{share.ErrUnknownPartition, kerr.UnknownTopicOrPartition},
+	{share.ErrUninitialized, kerr.InvalidRequest},
+	{share.ErrMemoryFull, kerr.GroupMaxSizeReached},
+	{sharefetch.ErrSessionNotFound, kerr.ShareSessionNotFound},
+	{sharefetch.ErrInvalidSessionEpoch, kerr.InvalidShareSessionEpoch},
+	{sharefetch.ErrSessionLimitReached, kerr.ShareSessionLimitReached},
+	{sharefetch.ErrUnreadable, kerr.KafkaStorageError},
 
 	{txn.ErrConcurrentTransactions, kerr.ConcurrentTransactions},
 	{txn.ErrInvalidProducerIDMapping, kerr.InvalidProducerIDMapping},

@@ -12,12 +12,14 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/share"
 )
 
 // Coordinator types of FindCoordinator.
 const (
 	groupCoordinator       int8 = 0
 	transactionCoordinator int8 = 1
+	shareCoordinator       int8 = 2 // from v6
 )
 
 // findCoordinator returns the leader of the key's internal topic partition, and triggers creation of a missing topic.
@@ -62,6 +64,17 @@ func (a *brokerAPI) coordinatorOf(r *network.Request, kind int8, key string) kms
 			return fail(kerr.TransactionalIDAuthorizationFailed)
 		}
 		topic, partitionFor = kafka.TransactionTopic, a.Txns.PartitionFor
+	case shareCoordinator:
+		if r.Version < 6 {
+			return fail(kerr.InvalidRequest)
+		}
+		if !authorizeNode(r) {
+			return fail(kerr.ClusterAuthorizationFailed)
+		}
+		if _, err := share.ParseKey(key); err != nil {
+			return fail(kerr.InvalidRequest)
+		}
+		topic, partitionFor = kafka.ShareTopic, a.ShareCoordinator.PartitionFor
 	default:
 		return fail(kerr.InvalidRequest)
 	}
@@ -98,9 +111,7 @@ func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *k
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
 	if authorizeGroup(r, security.Read, req.Group) {
-		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{
-			ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr),
-		}, req, r.ReleaseRequest)
+		reply, err = a.Groups.JoinGroup(r.Context(), clientOf(r), req, r.ReleaseRequest)
 	}
 	if err != nil {
 		reply = &group.JoinReply{Err: err, Generation: -1, MemberID: memberID}
@@ -272,10 +283,8 @@ func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsReque
 		out.Group = id
 		if !authorizeGroup(r, security.Delete, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
-		} else if reply, err := a.Groups.DeleteGroup(r.DetachedContext(), id); err != nil {
-			out.ErrorCode = errorCode(err)
 		} else {
-			out.ErrorCode = errorCode(reply.Err)
+			out.ErrorCode = errorCode(a.deleteGroup(r.DetachedContext(), id))
 		}
 		resp.Groups = append(resp.Groups, out)
 	}

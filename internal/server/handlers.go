@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/sharefetch"
 	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -34,6 +35,10 @@ type Node struct {
 	Logger    *slog.Logger
 	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
 	Now       func() time.Time // nil: time.Now
+
+	Shares           *sharefetch.Manager
+	ShareCoordinator *coordinator.Shares
+	ShareChannel     *broker.ShareChannel
 
 	CheckSecurity SecurityCheck
 	Status        func(*wire.NodeStatus) // adds the state of the controller and the listeners; optional

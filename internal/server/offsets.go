@@ -29,7 +29,8 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		if allowed[i] = measuresLag(r, topic) || authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
+		if allowed[i] = r.FromBroker() || measuresLag(r, topic) ||
+			authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
 			continue
 		}
 		for k := range topic.Partitions {

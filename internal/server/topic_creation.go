@@ -143,8 +143,16 @@ func InternalTopic(c *config.Broker, name string, replicas int) (topic kmsg.Crea
 		set("cleanup.policy", "compact")
 		set("compression.type", "uncompressed")
 		set("unclean.leader.election.enable", "false")
-		set("min.insync.replicas", fmt.Sprint(config.TransactionMinISR(c, replicas)))
+		set("min.insync.replicas", fmt.Sprint(config.StateMinISR(c, name, replicas)))
 		set("segment.bytes", c.String("transaction.state.log.segment.bytes"))
+	case kafka.ShareTopic:
+		topic.NumPartitions = int32(c.Int("share.coordinator.state.topic.num.partitions"))
+		set("cleanup.policy", "delete") // the coordinator prunes it
+		set("retention.ms", "-1")
+		set("retention.bytes", "-1") // a broker-wide log.retention.bytes must not delete state
+		set("compression.type", "producer")
+		set("min.insync.replicas", fmt.Sprint(config.StateMinISR(c, name, replicas)))
+		set("segment.bytes", c.String("share.coordinator.state.topic.segment.bytes"))
 	case ledger.Topic:
 		if !c.Bool("ledger.topic.enable") {
 			return topic, false
@@ -160,7 +168,7 @@ func InternalTopic(c *config.Broker, name string, replicas int) (topic kmsg.Crea
 		// Events matter most while replicas are down.
 		set("min.insync.replicas", "1")
 	default:
-		return topic, false // other internal topics have no coordinator in Stele
+		return topic, false
 	}
 	return topic, true
 }

@@ -241,7 +241,14 @@ func (w *fetchWriter) records(dst []byte, p *FetchResponsePartition) []byte {
 		dst = w.arrayLen(dst, len(p.RecordBatches))
 		return append(dst, p.RecordBatches...)
 	}
-	dst = w.arrayLen(dst, r.Length)
+	return w.fileRange(dst, r)
+}
+
+// fileRange appends r as a field of records, which may be empty.
+func (w *fetchWriter) fileRange(dst []byte, r FileRange) []byte {
+	if dst = w.arrayLen(dst, r.Length); r.Length == 0 {
+		return dst
+	}
 	if r.Length >= SendfileThreshold || w.inline+r.Length > maxInline {
 		w.splices = append(w.splices, splice{at: len(dst), r: r})
 		return dst

@@ -5,6 +5,7 @@ const (
 	KeyProduce     int16 = 0
 	KeyFetch       int16 = 1
 	KeyApiVersions int16 = 18
+	KeyShareFetch  int16 = 78
 )
 
 // Scope is the set of listener types that serve an API.

@@ -34,6 +34,10 @@ var differences = []struct{ cells, stele, reason string }{
 	{`^DescribeUserScramCredentials . controller .* needed ACLs$`, "Results[RESOURCE_NOT_FOUND]", "the same"},
 	{`^DescribeDelegationToken . controller .* (no ACL|DENY .*|only DESCRIBE)$`, "ok", "the same"},
 	{`^DescribeDelegationToken . controller .* needed ACLs$`, "TokenDetails[ok]", "the same"},
+	{
+		`^ShareFetch of a partition .* missing . (DENY READ on TOPIC|needed ACLs)$`,
+		"Topics[Partitions[UNKNOWN_TOPIC_ID]]", "Kafka's authorizer fails on the null name of an unknown topic id",
+	},
 	{`^ApiVersions .* unauthenticated$`, "ApiKeys[ok]", "Kafka accepts only one before authentication"},
 	{
 		`^Fetch as a follower by id .* existing . needed ACLs$`,

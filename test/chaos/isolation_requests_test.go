@@ -73,6 +73,22 @@ var hostileRequests = map[kmsg.Key][]fields{
 	kmsg.ConsumerGroupDescribe:  {{"Groups": "consumer"}},
 	kmsg.ConsumerGroupHeartbeat: {joinConsumer("regex", fields{"SubscribedTopicRegex": slowPattern})},
 
+	kmsg.ShareGroupHeartbeat: {{"GroupID": "share-#", "MemberID": "#"}, {"GroupID": "share", "MemberID": "#"}},
+	kmsg.ShareGroupDescribe:  {{"GroupIDs": "share"}},
+	kmsg.ShareFetch: {{
+		"GroupID": "share", "MemberID": "#", "MaxWaitMillis": math.MaxInt32, "MaxRecords": math.MaxInt32,
+		"AcknowledgementBatches": nil, "ForgottenTopicsData": nil,
+	}},
+	kmsg.ShareAcknowledge:           {{"GroupID": "share", "MemberID": "#", "ShareSessionEpoch": 1}},
+	kmsg.InitializeShareGroupState:  {{"GroupID": "share-#"}},
+	kmsg.ReadShareGroupState:        {{"GroupID": "share"}},
+	kmsg.WriteShareGroupState:       {{"GroupID": "share"}},
+	kmsg.DeleteShareGroupState:      {{"GroupID": "missing"}},
+	kmsg.ReadShareGroupStateSummary: {{"GroupID": "share"}},
+	kmsg.DescribeShareGroupOffsets:  {{"GroupID": "share"}, {"GroupID": "share", "Topics": nil}},
+	kmsg.AlterShareGroupOffsets:     {{"GroupID": "reset-#"}},
+	kmsg.DeleteShareGroupOffsets:    {{"GroupID": "reset-#"}},
+
 	kmsg.InitProducerID:       {{"TransactionalID": "init-#"}},
 	kmsg.AddPartitionsToTxn:   {{"Version": 3}, {}},
 	kmsg.AddOffsetsToTxn:      {{}},

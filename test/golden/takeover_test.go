@@ -278,8 +278,8 @@ func TestTakeoverRejectsUnsupportedState(t *testing.T) {
 		key   []byte
 		value []byte
 	}{
-		{key(10, "sharers"), []byte{0, 0}}, {key(19, "streamers"), []byte{0, 0}},
-		{key(10, "left"), []byte{0, 0}}, {key(10, "left"), nil},
+		{key(19, "streamers"), []byte{0, 0}},
+		{key(19, "left"), []byte{0, 0}}, {key(19, "left"), nil},
 	} {
 		if err := b.Append(1, kv.key, kv.value, nil); err != nil {
 			t.Fatal(err)
@@ -294,8 +294,8 @@ func TestTakeoverRejectsUnsupportedState(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "codecs-1")); err != nil {
 		t.Fatal(err)
 	}
-	rejectedAs(t, "broker", dir, "share group sharers has 1 members")
-	rejected(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members",
+	rejectedAs(t, "broker", dir, "streams group streamers has 1 members")
+	rejected(t, dir, "streams group streamers has 1 members",
 		"partition codecs-1 has no directory")
 	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set",
 		"http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {

@@ -31,7 +31,6 @@ type gap struct {
 // must fail fast and are not counted. TestUnserved fails if a target advertises only some of a row's keys, or Stele
 // advertises all of them.
 var gaps = []gap{
-	{"share groups", []int16{76, 77, 78, 79, 90, 91, 92}, nil},
 	{"streams groups", []int16{88, 89}, nil},
 }
 

@@ -11,9 +11,6 @@ import (
 
 // notYet maps the APIs that Apache Kafka advertises and Stele does not to the capability that they belong to.
 var notYet = map[int16]string{
-	76: "share groups", 77: "share groups", 78: "share groups", 79: "share groups", 83: "share groups",
-	84: "share groups", 85: "share groups", 86: "share groups", 87: "share groups",
-	90: "share groups", 91: "share groups", 92: "share groups",
 	88: "streams groups", 89: "streams groups", 93: "streams groups",
 	52: "never: Kafka's own consensus", 53: "never: Kafka's own consensus", 54: "never: Kafka's own consensus",
 	82: "never: Kafka's own consensus",
@@ -21,7 +18,7 @@ var notYet = map[int16]string{
 
 // featuresNotYet is the equivalent of notYet for feature flags.
 var featuresNotYet = map[string]string{
-	"share.version": "share groups", "streams.version": "streams groups",
+	"streams.version": "streams groups",
 }
 
 // recordedVersions loads a recorded Apache Kafka ApiVersions response.

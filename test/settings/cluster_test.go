@@ -54,7 +54,9 @@ var baseSettings = []string{
 	"cluster.id=settingssettingssetti1", "http.listen=", "controller.quorum.voters=1@n1:9093",
 	"metadata.log.dir=/meta", "ledger.topic.enable=false", "log.dir.reserve.bytes=0",
 	"offsets.topic.num.partitions=1", "offsets.topic.replication.factor=1", "group.initial.rebalance.delay.ms=0",
-	"transaction.state.log.num.partitions=1", "transaction.state.log.replication.factor=1",
+	"transaction.state.log.num.partitions=1",
+	"share.coordinator.state.topic.num.partitions=1", "share.coordinator.state.topic.replication.factor=1",
+	"transaction.state.log.replication.factor=1",
 	"transaction.state.log.min.isr=1", "log.initial.task.delay.ms=0", "log.retention.check.interval.ms=1000",
 	"log.cleaner.backoff.ms=1000",
 }

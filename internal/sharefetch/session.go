@@ -1,0 +1,167 @@
+package sharefetch
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/share"
+)
+
+// Session epochs that open and close a session.
+const (
+	InitialEpoch = 0
+	FinalEpoch   = -1
+)
+
+// Estimated sizes in bytes. That of a partition includes its part of a fetch in progress.
+const (
+	sessionSize   = 1024
+	partitionSize = 320
+)
+
+// A session is the set of partitions that a member fetches from this broker. Manager.mu guards its mutable fields.
+type session struct {
+	group      *group
+	member     string
+	epoch      int32                    // of the next request
+	partitions []kafka.TopicIDPartition // replaced, never modified
+	bytes      int64
+	unwatch    func() bool // stops watching the connection
+	closed     atomic.Bool
+}
+
+// A turn is one request's view of its session.
+type turn struct {
+	*session
+	targets []kafka.TopicIDPartition
+	added   map[kafka.TopicIDPartition]bool // targets that this request has added
+}
+
+// begin validates the session epoch of a request and applies its changes to the session.
+func (m *Manager) begin(req *Request, fetch bool) (turn, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var s *session
+	if g := m.groups[req.Group]; g != nil {
+		s = g.sessions[req.Member]
+	}
+	switch {
+	case req.Epoch == InitialEpoch && !fetch:
+		return turn{}, ErrInvalidSessionEpoch
+	case req.Epoch == InitialEpoch:
+		return m.open(req, s)
+	case s == nil:
+		return turn{}, ErrSessionNotFound
+	case req.Epoch == FinalEpoch:
+		return turn{session: s}, nil
+	case req.Epoch != s.epoch:
+		return turn{}, ErrInvalidSessionEpoch
+	}
+	t := turn{session: s}
+	if fetch {
+		t.targets, t.added = changed(s.partitions, req)
+		if !m.resize(s, req, t.targets) {
+			return turn{}, ErrSessionNotFound // the client opens a new session, and learns of the limit then
+		}
+	}
+	s.epoch = s.epoch%math.MaxInt32 + 1
+	return t, nil
+}
+
+// open creates a session, in place of old if that is not nil. The member keeps the records that it holds.
+func (m *Manager) open(req *Request, old *session) (turn, error) {
+	if slices.ContainsFunc(req.Partitions, func(p RequestPartition) bool { return len(p.Acknowledgements) > 0 }) {
+		return turn{}, fmt.Errorf("%w: the first request of a session cannot acknowledge", share.ErrInvalidRequest)
+	}
+	t := turn{session: &session{member: req.Member, epoch: 1}}
+	t.targets, t.added = changed(nil, req)
+	if old == nil && m.sessions >= m.o.MaxSessions || !m.resize(t.session, req, t.targets) {
+		return turn{}, ErrSessionLimitReached
+	}
+	if old != nil {
+		m.remove(old)
+	}
+	g := m.groups[req.Group]
+	if g == nil {
+		g = &group{id: req.Group, sessions: map[string]*session{}, partitions: map[kafka.TopicIDPartition]*partition{}}
+		m.groups[req.Group] = g
+	}
+	s := t.session
+	s.group, g.sessions[s.member] = g, s
+	g.unused.Store(false)
+	m.sessions++
+	s.unwatch = req.OnDisconnect(func() { m.end(s) })
+	return t, nil
+}
+
+// changed returns the partitions of a session after a request, and those that the request has added.
+func changed(
+	old []kafka.TopicIDPartition, req *Request,
+) (all []kafka.TopicIDPartition, added map[kafka.TopicIDPartition]bool) {
+	// The common request only acknowledges records of a few partitions that are in the session.
+	const few = 4
+	if len(req.Forgotten) == 0 && len(req.Partitions) <= few && !slices.ContainsFunc(req.Partitions,
+		func(p RequestPartition) bool { return !slices.Contains(old, p.TopicIDPartition) }) {
+		return old, nil
+	}
+	all, added = slices.Clone(old), map[kafka.TopicIDPartition]bool{}
+	present := make(map[kafka.TopicIDPartition]bool, len(old))
+	for _, id := range old {
+		present[id] = true
+	}
+	for _, p := range req.Partitions {
+		if id := p.TopicIDPartition; !present[id] {
+			all, present[id], added[id] = append(all, id), true, true
+		}
+	}
+	for _, id := range req.Forgotten {
+		delete(present, id)
+	}
+	return slices.DeleteFunc(all, func(id kafka.TopicIDPartition) bool { return !present[id] }), added
+}
+
+// resize sets the partitions of a session, if the memory limit allows it.
+func (m *Manager) resize(s *session, req *Request, partitions []kafka.TopicIDPartition) bool {
+	bytes := int64(sessionSize + len(req.Group) + partitionSize*len(partitions))
+	if !m.held.Admits(req.Client, bytes-s.bytes) {
+		return false
+	}
+	m.held.Add(bytes - s.bytes)
+	s.partitions, s.bytes = partitions, bytes
+	return true
+}
+
+// remove unregisters an open session. The caller holds m.mu.
+func (m *Manager) remove(s *session) {
+	s.closed.Store(true)
+	s.unwatch()
+	delete(s.group.sessions, s.member)
+	m.sessions--
+	m.held.Add(-s.bytes)
+}
+
+// end closes a session and releases the records that its member holds.
+func (m *Manager) end(s *session) {
+	m.mu.Lock()
+	if s.closed.Load() {
+		m.mu.Unlock()
+		return
+	}
+	m.remove(s)
+	g := s.group
+	g.unused.Store(len(g.sessions) == 0)
+	partitions := slices.Collect(maps.Values(g.partitions))
+	// Under the lock, so that the records of the member's next session are not released too.
+	for _, p := range partitions {
+		p.releaseMember(s.member)
+	}
+	m.forgetGroup(g)
+	m.mu.Unlock()
+	for _, p := range partitions {
+		m.evict(p)
+	}
+}
