@@ -22,7 +22,7 @@ SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross dist run test race lint vulncheck interop differential sim $(SIMULATORS) chaos mutants soak
-.PHONY: bench fuzz clean
+.PHONY: browser bench fuzz clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -65,6 +65,9 @@ vulncheck: ## check for known vulnerabilities; needs access to the Go vulnerabil
 interop: ## other people's clients and Apache Kafka's own tools against a running node
 	test/interop/run.sh
 
+browser: ## the web console in headless Chromium; SCREENSHOTS=dir saves its pages
+	$(TEST) -tags browser ./test/browser
+
 differential: ## the same requests to Apache Kafka and to a node, answers compared; SEED=n for a fixed seed
 	$(if $(SEED),STELE_DIFFERENTIAL_SEED=$(SEED)) test/differential/run.sh
 
@@ -100,7 +103,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(MAKE) race NO_RACE=/test/lint RACE_SEEDS=
 	$(MAKE) sim SEEDS=3000
 	ROUNDS=20 $(TEST) -timeout 1h ./test/replication
-	$(MAKE) differential
+	$(MAKE) browser differential
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	$(MAKE) mutants TURN=
 	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80'

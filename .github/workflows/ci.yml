@@ -32,7 +32,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [sim mutants, interop differential, chaos]
+        targets: [sim mutants browser, interop differential, chaos]
     timeout-minutes: 35
     runs-on: ubuntu-latest
     container:

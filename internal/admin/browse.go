@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -70,6 +72,18 @@ func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) (
 	}
 	slices.SortFunc(topics, func(a, b TopicState) int { return strings.Compare(a.Name, b.Name) })
 	return topics, nil
+}
+
+// reconnecting sends a read-only request to one broker, and repeats it once if the connection was closed: a client does
+// not notice that a broker has restarted until it uses the old connection.
+type reconnecting struct{ *kgo.Broker }
+
+func (b reconnecting) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	resp, err := b.Broker.Request(ctx, req)
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
+		return b.Broker.Request(ctx, req)
+	}
+	return resp, err
 }
 
 // PartitionNumbers maps partitions to an offset or a size.
@@ -148,7 +162,7 @@ func listOffsetsOn(
 		}
 		req.Topics = append(req.Topics, t)
 	}
-	resp, err := req.RequestWith(ctx, broker)
+	resp, err := req.RequestWith(ctx, reconnecting{broker})
 	if err != nil {
 		return nil, err
 	}
@@ -190,7 +204,7 @@ func LeaderSizes(ctx context.Context, client *kgo.Client, partitions []Partition
 			for topic, ids := range topics {
 				req.Topics = append(req.Topics, kmsg.DescribeLogDirsRequestTopic{Topic: topic, Partitions: ids})
 			}
-			resp, err := req.RequestWith(ctx, client.Broker(int(leader)))
+			resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(leader))})
 			if err != nil {
 				return nil, err
 			}
@@ -270,7 +284,7 @@ func CommitsIn(
 			for chunk := range slices.Chunk(requested, groupsPerRequest) {
 				req := kmsg.NewPtrOffsetFetchRequest()
 				req.Groups = chunk
-				resp, err := req.RequestWith(ctx, client.Broker(int(coordinator)))
+				resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(coordinator))})
 				mu.Lock()
 				if err != nil {
 					what := fmt.Sprint("fetch committed offsets from broker ", coordinator)

@@ -44,7 +44,7 @@ func (at partitionLeader) fetchIsolated(
 	req.Topics = []kmsg.FetchRequestTopic{
 		{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}},
 	}
-	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
+	resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(at.leader))})
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
 		return nil, cmp.Or(err, errPartitionOmitted)
 	}
@@ -78,7 +78,7 @@ func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int
 	req.Topics = []kmsg.ListOffsetsRequestTopic{
 		{Topic: at.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}},
 	}
-	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
+	resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(at.leader))})
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
 		return -1, cmp.Or(err, errPartitionOmitted)
 	}
@@ -98,7 +98,7 @@ func (at partitionLeader) endOfEpoch(
 	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{
 		{Topic: at.topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}},
 	}
-	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
+	resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(at.leader))})
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
 		return -1, -1, cmp.Or(err, errPartitionOmitted)
 	}

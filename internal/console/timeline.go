@@ -100,6 +100,11 @@ func drawTimeline(f partitionFacts) *timeline {
 	for _, c := range t.Cuts {
 		t.knots = append(t.knots, c.to, c.from)
 	}
+	if f.HighWatermark < 0 { // an unavailable replica may have more
+		for _, c := range f.Commits {
+			t.knots[1] = max(t.knots[1], c.Offset)
+		}
+	}
 	t.scale()
 	t.BandTop = 30 + cutHeight*len(t.Cuts)
 	t.BandBottom = t.BandTop + bandHeight
@@ -249,6 +254,12 @@ func (t *timeline) drawEpochs(epochs []admin.LeaderEpoch) {
 			Label: fmt.Sprint("Epoch ", f.LeaderEpoch), Detail: "no records", Unclean: f.Epochs[len(f.Epochs)-1].Unclean,
 			Title: fmt.Sprintf("Epoch %d of broker %d has no records yet", f.LeaderEpoch, f.Leader),
 		})
+	}
+	if len(t.Blocks) == 0 {
+		t.Blocks = []epochBlock{{
+			X: plotLeft, Width: plotRight - plotLeft, Center: (plotLeft + plotRight) / 2, Color: t.color(-1), Empty: true,
+			Label: "The epochs are unknown until a leader responds",
+		}}
 	}
 	// From the right, so that the newest offsets get their labels.
 	free := timelineWidth

@@ -34,13 +34,14 @@ function chart(card) {
     stroke: color("muted"), font: `11px ${getComputedStyle(card).fontFamily}`, ticks: { show: false },
     grid: { stroke: color("line"), width: 1 }, ...more,
   });
-  const fromZero = { range: (_plot, _min, max) => [0, Math.max(1, max * 1.15)] };
+  // Different headroom keeps two proportional series apart.
+  const fromZero = (headroom) => ({ range: (_plot, _min, max) => [0, Math.max(1, max * headroom)] });
   const size = () => ({ width: area.clientWidth, height: 180 });
   card.plot = new uPlot({
     ...size(), padding: [12, names.length > 1 ? 0 : 28, 0, 0], cursor: { y: false, drag: { x: false } },
     scales: {
-      x: { time: false, range: (_plot, min, max) => max ? [Math.min(min, max - 30), max] : [0, 1] },
-      0: fromZero, 1: fromZero,
+      x: { time: false, range: ({ data: [t] }) => t.length ? [Math.min(t[0], t.at(-1) - 50), t.at(-1)] : [0, 1] },
+      0: fromZero(1.15), 1: fromZero(1.6),
     },
     series: [{ label: "UTC", value: (plot, t) => t ?? plot.data[0].length ? clock(t ?? plot.data[0].at(-1)) : "–" },
       ...names.map((label, i) => ({
