@@ -5,12 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -74,13 +73,13 @@ func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) (
 	return topics, nil
 }
 
-// reconnecting sends a read-only request to one broker, and repeats it once if the connection was closed: a client does
+// reconnecting sends a read-only request to one broker, and repeats it once if it fails quickly: a client does
 // not notice that a broker has restarted until it uses the old connection.
 type reconnecting struct{ *kgo.Broker }
 
 func (b reconnecting) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	resp, err := b.Broker.Request(ctx, req)
-	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return b.Broker.Request(ctx, req)
 	}
 	return resp, err

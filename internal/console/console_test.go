@@ -270,7 +270,9 @@ func TestLoginActsWithTheUsersPermissionsOnly(t *testing.T) {
 	s.expect(200, "/topics", nil, "Log in to Stele")
 
 	s.expect(200, "/login", form("method=PLAIN&user=ann&secret=a&next=/topics"), "No topics")
-	for _, path := range []string{"/topics/orders", "/topics/orders/messages", "/topics/orders/p/0/0", "/acls", "/users"} {
+	for _, path := range []string{
+		"/topics/orders", "/topics/orders/messages", "/topics/orders/p/0/0", "/acls", "/users",
+	} {
 		s.expect(403, path, nil, "Permission denied")
 	}
 	s.expect(403, "/topics/orders/delete", form("confirm=orders"))

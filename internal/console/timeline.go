@@ -246,7 +246,8 @@ func (t *timeline) drawEpochs(epochs []admin.LeaderEpoch) {
 		}
 		t.Blocks, offsets = append(t.Blocks, b), append(offsets, e.EndOffset)
 	}
-	if f.Leader >= 0 && len(f.Epochs) > 0 && (len(epochs) == 0 || epochs[len(epochs)-1].Epoch < f.LeaderEpoch) {
+	emptyLog := f.HighWatermark >= 0 && f.HighWatermark == f.LogStart
+	if len(f.Epochs) > 0 && (emptyLog || len(epochs) > 0 && epochs[len(epochs)-1].Epoch < f.LeaderEpoch) {
 		const width = 96
 		x := t.x(slices.Max(offsets)) + 4
 		t.Blocks = append(t.Blocks, epochBlock{
@@ -337,6 +338,8 @@ func (t *timeline) replicaLanes() (lanes []lane) {
 			Offset: number(end), State: "in sync",
 		}
 		switch {
+		case id == f.Leader && end < 0:
+			l.State, l.Tone = "leader, no response", "critical"
 		case id == f.Leader:
 			l.State, l.Tone = "leader", "good"
 		case f.Leader < 0 && end < 0:

@@ -129,7 +129,8 @@ func (b *tab) await(format string, args ...any) {
 	condition := fmt.Sprintf(format, args...)
 	harness.Eventually(b.t, 30*time.Second, 30*time.Millisecond, func() error {
 		if b.eval("document.readyState == 'complete' && !window.left && !!("+condition+")") != true {
-			return fmt.Errorf("not %s on %.900s", condition, b.eval("location + document.querySelector('main').innerText"))
+			return fmt.Errorf("not %s on %.900s", condition,
+				b.eval("location + document.querySelector('main').innerText"))
 		}
 		return nil
 	})

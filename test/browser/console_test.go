@@ -48,7 +48,8 @@ func startCluster(t *testing.T) *cluster {
 		if id == 1 {
 			own = []string{listeners + ",CONTROLLER://" + controller, "http.listen=" + c.console}
 		}
-		c.settings[id] = append(own, fmt.Sprint("node.id=", id), "cluster.id=production", fmt.Sprint("broker.rack=zone-", id),
+		c.settings[id] = append(own, fmt.Sprint("node.id=", id), "cluster.id=production",
+			fmt.Sprint("broker.rack=zone-", id),
 			"controller.quorum.voters=1@"+controller, "ssl.keystore.type=PEM", "ssl.keystore.location="+keys,
 			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL",
 			"sasl.enabled.mechanisms=SCRAM-SHA-256", "authorizer.class.name="+config.StandardAuthorizer,
@@ -304,6 +305,7 @@ func surviveHungBroker(c *cluster, b *tab) {
 	b.open("/", "Controller quorum")
 	b.await("[...document.querySelectorAll('.finding h2')].some(h => h.textContent.includes('broker 3'))")
 	b.open("/topics/orders/p/0", "Epoch timeline", "broker 1")
+	b.await("!document.body.textContent.includes('no records')")
 	b.screenshot("hung")
 }
 

@@ -18,7 +18,8 @@ func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 	type object = map[string]any
 	responses := map[string]object{
 		"/schemas/ids/1": {
-			"schema":     `{"type":"record","name":"A","fields":[{"name":"n","type":["null","long"]},{"name":"c","type":"C"}]}`,
+			"schema": `{"type":"record","name":"A","fields":[
+				{"name":"n","type":["null","long"]},{"name":"c","type":"C"}]}`,
 			"references": []object{{"name": "C", "subject": "c", "version": 1}},
 		},
 		"/subjects/c/versions/1": {"schema": `{"type":"enum","name":"C","symbols":["RED"]}`},
