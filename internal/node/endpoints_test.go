@@ -27,7 +27,7 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	q := replica.FollowQuery{Topic: topic, TopicID: p.TopicID(), Partition: 0}
-	say := func(what string, at core.OffsetAndEpoch, err error) {
+	note := func(what string, at core.OffsetAndEpoch, err error) {
 		switch {
 		case errors.Is(err, core.ErrFencedLeaderEpoch):
 			responses = append(responses, what+": fenced")
@@ -49,11 +49,11 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 		{"earliest pending upload", core.EarliestPendingUploadTimestamp}} {
 		q.CurrentLeaderEpoch = current
 		at, err := l.Offset(ctx, q, of.ts)
-		say(of.what, at, err)
+		note(of.what, at, err)
 	}
 	for _, epoch := range []int32{-2, -1, 0, 1, 2, current, current + 1} {
 		at, err := l.EndOffset(ctx, q, epoch)
-		say(fmt.Sprintf("end of %d", epoch), at, err)
+		note(fmt.Sprintf("end of %d", epoch), at, err)
 	}
 	for _, failure := range []int32{current - 1, current + 1} {
 		if failure < 0 {
@@ -61,15 +61,15 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 		}
 		q.CurrentLeaderEpoch = failure
 		at, err := l.Offset(ctx, q, core.LatestTimestamp)
-		say(fmt.Sprintf("latest, asked in %d", failure), at, err)
+		note(fmt.Sprintf("latest, requested in epoch %d", failure), at, err)
 		at, err = l.EndOffset(ctx, q, 0)
-		say(fmt.Sprintf("end of 0, asked in %d", failure), at, err)
+		note(fmt.Sprintf("end of 0, requested in epoch %d", failure), at, err)
 	}
 	q.CurrentLeaderEpoch, q.Partition = current, 99
 	at, err := l.Offset(ctx, q, core.LatestTimestamp)
-	say("no such partition", at, err)
+	note("no such partition", at, err)
 	at, err = l.EndOffset(ctx, q, 0)
-	say("end of 0 of no such partition", at, err)
+	note("end of 0 of no such partition", at, err)
 	q.Partition = 0
 
 	fetch := func(what string, offset int64, last, requested int32) {
@@ -81,7 +81,7 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 		case len(got) == 0:
 			responses = append(responses, what+": nothing")
 		case got[0].Err != nil:
-			say(what, core.OffsetAndEpoch{}, got[0].Err)
+			note(what, core.OffsetAndEpoch{}, got[0].Err)
 		case got[0].Diverging:
 			responses = append(responses, fmt.Sprintf("%s: diverging %+v", what, got[0].DivergingEpoch))
 		default:

@@ -107,7 +107,7 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 		}
 		select {
 		case <-ctx.Done():
-			t.Fatalf("/readyz says %d: %s", code, body)
+			t.Fatalf("/readyz returned %d: %s", code, body)
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
@@ -120,7 +120,7 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 	}
 	if !strings.Contains(logged.String(), `msg="logs loaded"`) ||
 		!strings.Contains(logged.String(), "cleanStop=false") {
-		t.Errorf("the log says nothing of it:\n%s", logged.String())
+		t.Errorf("the log does not report it:\n%s", logged.String())
 	}
 	client := testutil.Client(t, again)
 	client.AddConsumeTopics("c")

@@ -95,12 +95,12 @@ func TestAcknowledgementOfAnEarlierEpoch(t *testing.T) {
 	p := n.partition("t")
 	n.elect("t", 1)
 	if done, err := p.acked(1, 0); !done || err != nil {
-		t.Errorf("the same reign: %v %v", done, err)
+		t.Errorf("the same leader epoch: %v %v", done, err)
 	}
 	n.elect("t", 2)
 	n.elect("t", 1)
 	if done, err := p.acked(1, 0); !done || kind(err) != "6" {
-		t.Errorf("an earlier reign: %v %v", done, err)
+		t.Errorf("an earlier leader epoch: %v %v", done, err)
 	}
 }
 

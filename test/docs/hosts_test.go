@@ -16,8 +16,8 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// patience bounds every wait. It only has to be reached if a test fails.
-const patience = 2 * time.Minute
+// waitTimeout bounds every wait. It only has to be reached if a test fails.
+const waitTimeout = 2 * time.Minute
 
 // hosts imitates the machines that the runbooks assume: node1, node2 and so on, each with a systemd unit. A host is a
 // directory, and its address a pair of loopback ports. Scripts run unchanged, with substitutes for ssh, sudo and
@@ -110,7 +110,7 @@ func (h *hosts) running(n int) bool {
 // systemctl starts, stops or restarts a node. Like the real one, it does not wait for readiness.
 func (h *hosts) systemctl(verb string, n int) error {
 	if verb != "start" && h.running(n) {
-		if err := h.nodes[n].Stop(patience); err != nil {
+		if err := h.nodes[n].Stop(waitTimeout); err != nil {
 			return err
 		}
 	}
@@ -152,7 +152,7 @@ func (h *hosts) destroy(nodes ...int) {
 // awaitLog waits until a node has logged text.
 func (h *hosts) awaitLog(n int, text string) {
 	h.t.Helper()
-	harness.Eventually(h.t, patience, 20*time.Millisecond, func() error {
+	harness.Eventually(h.t, waitTimeout, 20*time.Millisecond, func() error {
 		if len(h.nodes[n].Lines(text)) == 0 {
 			return fmt.Errorf("node%d has not logged %q", n, text)
 		}
@@ -165,7 +165,7 @@ func (h *hosts) awaitFailure(n int, reason string) {
 	h.t.Helper()
 	select {
 	case <-h.nodes[n].Done:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		h.t.Fatalf("node%d still runs, want it to exit with %q", n, reason)
 	}
 	if lines := h.nodes[n].Lines(); !strings.Contains(lines[len(lines)-1], reason) {
@@ -175,7 +175,7 @@ func (h *hosts) awaitFailure(n int, reason string) {
 
 // try runs a script on the operator's machine, and returns its standard output and error.
 func (h *hosts) try(script string) (string, error) {
-	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(h.t.Context(), waitTimeout)
 	defer cancel()
 	requests, requestWriter, err := os.Pipe()
 	h.check(err)

@@ -105,7 +105,7 @@ diff -r -x '*.tar' before node1/data`)
 	}
 	h.mustFail("ssh node1 stele quorum reset"+withConfig, "holds the recovered quorum")
 	h.start(1, 4)
-	_, err := h.nodes[4].WaitReady(patience) // alone, so that it would be elected if it were eligible
+	_, err := h.nodes[4].WaitReady(waitTimeout) // alone, so that it would be elected if it were eligible
 	h.check(err)
 	h.start(5, 6)
 	h.sh("stele doctor --in-sync --wait 2m --brokers 3")

@@ -43,7 +43,7 @@ func (r *records) client(options ...kgo.Opt) *kgo.Client {
 
 // send writes count records to each topic and waits for their acknowledgements.
 func (r *records) send(client *kgo.Client, count int, topics ...string) ([]*kgo.Record, error) {
-	ctx, cancel := context.WithTimeout(r.h.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(r.h.t.Context(), waitTimeout)
 	defer cancel()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -120,7 +120,7 @@ func (r *records) writeDuring(topic string, f func()) {
 func (r *records) verify() map[place]*kgo.Record {
 	t := r.h.t
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	missing := maps.Clone(r.acknowledged)
 	client := r.client(kgo.FetchIsolationLevel(kgo.ReadCommitted()))

@@ -108,7 +108,7 @@ func growth(t *testing.T) {
 	h.sh("stele doctor --in-sync --wait 2m")
 	r := fill(h)
 	initTransactions := func() {
-		harness.Eventually(t, patience, 20*time.Millisecond, func() error {
+		harness.Eventually(t, waitTimeout, 20*time.Millisecond, func() error {
 			client := r.client(kgo.TransactionalID("biller"))
 			defer client.Close()
 			_, _, err := client.ProducerID(t.Context()) // is not retried on another bootstrap server

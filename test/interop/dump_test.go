@@ -160,7 +160,7 @@ func (d *dumper) seesDamage(ctx context.Context) error {
 		}
 		_, complaint := d.dump(ctx, []string{name})
 		if complaint == nil {
-			return fmt.Errorf("%s was damaged, and nothing is said of it", name)
+			return fmt.Errorf("%s was damaged, and the output does not report it", name)
 		}
 		return os.WriteFile(path, content, 0o644)
 	}
@@ -263,10 +263,10 @@ func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string
 	}); err != nil {
 		return nil, err
 	}
-	cut := kadm.Offsets{}
-	cut.Add(kadm.Offset{Topic: "dump-rolls", Partition: 0, At: 333, LeaderEpoch: -1})
-	cut.Add(kadm.Offset{Topic: "dump-deleted", Partition: 0, At: 11, LeaderEpoch: -1})
-	deleted, err := adm.DeleteRecords(ctx, cut)
+	before := kadm.Offsets{}
+	before.Add(kadm.Offset{Topic: "dump-rolls", Partition: 0, At: 333, LeaderEpoch: -1})
+	before.Add(kadm.Offset{Topic: "dump-deleted", Partition: 0, At: 11, LeaderEpoch: -1})
+	deleted, err := adm.DeleteRecords(ctx, before)
 	if err := errors.Join(err, deleted.Error()); err != nil {
 		return nil, err
 	}
@@ -384,13 +384,13 @@ func (d *dumper) dump(ctx context.Context, files []string, flags ...string) (str
 	}
 	// Mismatches are on standard error, at the end.
 	if text := dumpErrors(errs.String()); text != "" {
-		return out, fmt.Errorf("DumpLogSegments %s says: %s", strings.Join(flags, " "), text)
+		return out, fmt.Errorf("DumpLogSegments %s printed: %s", strings.Join(flags, " "), text)
 	}
 	for line := range strings.Lines(out) {
 		// Ignore record payloads.
 		output, _, _ := strings.Cut(line, "payload:")
 		if complaint.MatchString(output) {
-			return out, fmt.Errorf("DumpLogSegments %s says: %s", strings.Join(flags, " "), strings.TrimSpace(line))
+			return out, fmt.Errorf("DumpLogSegments %s printed: %s", strings.Join(flags, " "), strings.TrimSpace(line))
 		}
 	}
 	for _, f := range files {

@@ -187,7 +187,7 @@ func TestFilesAndPackagesHaveOneSubject(t *testing.T) {
 			continue
 		}
 		if name := parsed.Name.Name; slices.Contains([]string{"util", "utils", "helpers", "common", "misc"}, name) {
-			t.Errorf("%s: package %s says nothing; name what lives there", path, name)
+			t.Errorf("%s: package %s has a generic name; name it after its subject", path, name)
 		}
 	}
 }

@@ -220,7 +220,7 @@ func TestForeign_data_directories(t *testing.T) {
 		name    string
 		content string // of meta.properties; "" for none
 		set     []string
-		says    string
+		message string
 	}{
 		{"another cluster", good, []string{"cluster.id=AAAAAAAAAAAAAAAAAAAAAQ"}, "cluster"},
 		{"another node", good, []string{"node.id=7"}, "node"},
@@ -245,8 +245,8 @@ func TestForeign_data_directories(t *testing.T) {
 					last += line
 				}
 			}
-			if status != 1 || !strings.Contains(last, test.says) || strings.Count(last, "stele: ") != 1 {
-				t.Errorf("status %d, said %q", status, output)
+			if status != 1 || !strings.Contains(last, test.message) || strings.Count(last, "stele: ") != 1 {
+				t.Errorf("status %d, output %q", status, output)
 			}
 			after := snapshotOf(t, n.dir)
 			for path, content := range before {
