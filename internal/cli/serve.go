@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/telemetry/profiles"
 )
 
 type serveOptions struct {
@@ -100,5 +101,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	defer memory.Wait()
 	defer stopMemory()
 
-	return node.Run(ctx, c, logger, node.Options{LogLevel: level, MemoryLimit: memoryLimit(), CollectGarbage: true})
+	return node.Run(ctx, c, logger, node.Options{
+		LogLevel: level, MemoryLimit: memoryLimit(), CollectGarbage: true, Profiles: profiles.Handler(),
+	})
 }

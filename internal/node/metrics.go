@@ -45,7 +45,9 @@ func (n *Node) listenHTTP() error {
 	metrics.Register(n.collect)
 	metrics.Register(n.collectCertificates)
 	pages := telemetry.Handler(metrics, n.readiness)
-	pages.Handle("/debug/pprof/", n.forAdministrators(telemetry.Profiles()))
+	if n.opts.Profiles != nil {
+		pages.Handle("/debug/pprof/", n.forAdministrators(n.opts.Profiles))
+	}
 	pages.Handle("GET /metrics/partitions", telemetry.LimitScrapes(http.HandlerFunc(n.partitionMetrics)))
 	if err := n.mountConsole(pages); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"net/http"
 	"time"
 
 	"github.com/stelelog/stele/internal/replica"
@@ -18,6 +19,8 @@ import (
 type Options struct {
 	// LogLevel is the logger's level, which IncrementalAlterConfigs can change. If nil, the level is fixed.
 	LogLevel *slog.LevelVar
+	// Profiles serves /debug/pprof/ to administrators, unless it is nil.
+	Profiles http.Handler
 	// Authorizer replaces the one that authorizer.class.name selects, unless it is nil.
 	Authorizer security.Authorizer
 	// MemoryLimit is the memory, in bytes, from which the default budgets are derived. 0 means no limit.

@@ -8,7 +8,6 @@ import (
 	"log"
 	"net"
 	"net/http"
-	"net/http/pprof"
 	"strings"
 	"sync"
 	"time"
@@ -64,18 +63,6 @@ func LimitScrapes(h http.Handler) http.Handler {
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(scrapeWriteTimeout)) // fails only if closed
 		h.ServeHTTP(w, r)
 	})
-}
-
-// Profiles returns the handler of /debug/pprof/. Profiles cost CPU time and reveal the node's internals, so the caller
-// must restrict access.
-func Profiles() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("/debug/pprof/", pprof.Index)
-	// pprof.Cmdline is deliberately absent: --set arguments can contain secrets.
-	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	return mux
 }
 
 // Start listens on address and serves h until Stop.

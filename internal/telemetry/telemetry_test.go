@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/internal/telemetry/profiles"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -37,7 +39,7 @@ func TestEndpoint(t *testing.T) {
 	ready := NewReadiness("metadata", "listeners")
 	metrics := NewRegistry()
 	pages := Handler(metrics, ready)
-	pages.Handle("/debug/pprof/", Profiles())
+	pages.Handle("/debug/pprof/", profiles.Handler())
 	e, err := Start(net.Listen, "127.0.0.1:0", pages)
 	if err != nil {
 		t.Fatal(err)

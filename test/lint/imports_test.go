@@ -42,6 +42,7 @@ var layers = []layer{
 	{"record", "", pureLayer},
 	{"config", "", pureLayer},
 	{"telemetry", "", 0},
+	{"telemetry/profiles", "", 0},
 	{"codec", "", pureLayer},
 	{"wire", "", 0},
 	{"ledger", "", offline},
@@ -80,6 +81,7 @@ var layers = []layer{
 	{"console/payload", "", 0},
 	{"console", "admin config console/payload doctor ledger record security wire", 0},
 	{"node", "*", 0},
+	{"embedded", "config vfs metadata log node", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/telemetry/profiles"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -115,7 +116,7 @@ func (c *cluster) start(id int) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
 	n.Node, err = node.Start(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), node.Options{
-		FS: n.fs, Now: c.now, Store: c.store(),
+		FS: n.fs, Now: c.now, Store: c.store(), Profiles: profiles.Handler(),
 		Listen: func(network, addr string) (net.Listener, error) {
 			l, err := n.host.Listen(network, addr)
 			return tracedListener{l, c}, err

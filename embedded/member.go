@@ -1,0 +1,88 @@
+package embedded
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// member is a node that can be restarted. Cluster.mu guards it.
+type member struct {
+	id     int32
+	dir    string
+	port   *port
+	config *config.Broker
+	files  vfs.FS
+	logger *slog.Logger
+
+	node      *node.Node // nil while stopped
+	stopWatch context.CancelFunc
+	watching  sync.WaitGroup
+	failure   error // written by the watching goroutine
+}
+
+func (m *member) start(ctx context.Context) error {
+	listen := func(string, string) (net.Listener, error) { return m.port.listen() }
+	n, err := node.Start(ctx, m.config, m.logger, node.Options{FS: m.files, Listen: listen})
+	if err == nil {
+		if err = n.Ready(ctx); err != nil {
+			n.Kill()
+		}
+	}
+	if err != nil {
+		m.port.reserve()
+		return fmt.Errorf("start node %d: %w", m.id, err)
+	}
+	watch, stop := context.WithCancel(context.Background())
+	m.node, m.stopWatch = n, stop
+	m.watching.Go(func() {
+		if m.failure = n.Wait(watch); m.failure != nil {
+			n.Kill()
+		}
+	})
+	return nil
+}
+
+// stop ends the node with the given method, and returns its error if it had failed.
+func (m *member) stop(how func(*node.Node)) error {
+	if m.node == nil {
+		return nil
+	}
+	m.stopWatch()
+	m.watching.Wait()
+	n := m.node
+	m.node = nil
+	defer m.port.reserve()
+	if m.failure != nil {
+		return fmt.Errorf("node %d had failed: %w", m.id, m.failure)
+	}
+	how(n)
+	return nil
+}
+
+func (m *member) close() error { return errors.Join(m.stop((*node.Node).Kill), m.port.release()) }
+
+// unsyncedFS skips syncs. Temporary data does not outlive the process, so they would only cost time.
+type unsyncedFS struct{ vfs.FS }
+
+func (unsyncedFS) SyncDir(string) error { return nil }
+
+func (fs unsyncedFS) OpenFile(name string, flag int, perm os.FileMode) (vfs.File, error) {
+	f, err := fs.FS.OpenFile(name, flag, perm)
+	if err != nil {
+		return nil, err
+	}
+	return unsyncedFile{f}, nil
+}
+
+type unsyncedFile struct{ vfs.File }
+
+func (unsyncedFile) Sync() error { return nil }
