@@ -8,6 +8,9 @@ installed      = $(shell command -v $(1) 2>/dev/null)
 GOLANGCI_LINT ?= $(or $(call installed,golangci-lint),$(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2)
 ACTIONLINT    ?= $(or $(call installed,actionlint),$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 
+IMAGE         ?= localhost/stele:dev
+IMAGE_BUILDER ?= $(or $(call installed,docker),$(call installed,podman),buildah)
+
 # All targets except race share one set of compiled packages. Vet runs once, in lint.
 export CGO_ENABLED := 0
 TEST := $(GO) test -count=1 -vet=off
@@ -21,8 +24,8 @@ RACE_SEEDS ?= 1
 SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 
 .DEFAULT_GOAL := help
-.PHONY: help build cross dist run test race lint vulncheck interop differential sim $(SIMULATORS) chaos mutants soak
-.PHONY: browser bench fuzz clean
+.PHONY: help build cross release image run test race lint vulncheck interop differential sim $(SIMULATORS) chaos
+.PHONY: mutants soak browser packaging bench fuzz clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -32,16 +35,18 @@ build: ## build the static binary into bin/stele
 
 cross: ## compile all packages for Linux and macOS, amd64 and arm64
 	for os in linux darwin; do for arch in amd64 arm64; do \
-		GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
+		GOOS=$$os GOARCH=$$arch $(GO) build -trimpath ./... || exit 1; \
 	done; done
 
-dist: ## build release archives and their checksums into bin/dist
-	rm -rf bin/dist && mkdir -p bin/dist
-	for os in linux darwin; do for arch in amd64 arm64; do \
-		GOOS=$$os GOARCH=$$arch $(GO) build -trimpath -ldflags '-s -w' -o bin/dist/stele ./cmd/stele && \
-		tar -czf bin/dist/stele-$$os-$$arch.tar.gz LICENSE README.md -C bin/dist stele || exit 1; \
-	done; done
-	cd bin/dist && rm stele && sha256sum *.tar.gz >SHA256SUMS
+release: ## archives, deb and rpm packages and their checksums in bin/release; needs goreleaser
+	goreleaser release --clean --snapshot
+
+image: ## the container image localhost/stele:dev; needs Docker, Podman or Buildah; GOARCH=arm64 for another architecture
+	rm -rf bin/image
+	GOOS= GOARCH= $(GO) run ./deploy/assets bin/image
+	GOOS=linux $(GO) build -trimpath -ldflags '-s -w' -o bin/image/stele ./cmd/stele
+	BUILDAH_FORMAT=docker $(IMAGE_BUILDER) build --platform linux/$$($(GO) env GOARCH) --tag $(IMAGE) \
+		--file deploy/container/Dockerfile bin/image
 
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 	./bin/stele serve
@@ -94,6 +99,9 @@ sim-consumer:
 
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	MINUTES=$(MINUTES) test/chaos/run.sh
+
+packaging: ## install and run the deb, the image, the compose files and the Helm chart; needs root and deploy/install-tools.sh
+	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging -timeout 1h -v -run '^TestPackaging' ./test/chaos
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
 	$(GO) run ./test/mutants $(if $(TURN),-turn $(TURN)) $(MUTANT_FLAGS)

@@ -117,6 +117,9 @@ func (c *Cluster) start(ctx context.Context, o Options) (err error) {
 	if err := c.awaitBrokers(ctx); err != nil {
 		return err
 	}
+	if err := c.createInternalTopics(ctx); err != nil {
+		return err
+	}
 	for _, t := range o.Topics {
 		if _, exists := c.members[1].node.Image().Topic(t.Name); exists {
 			err = c.awaitLeaders(ctx, t.Name)

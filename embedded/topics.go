@@ -10,7 +10,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -58,6 +60,27 @@ func (c *Cluster) createTopic(ctx context.Context, t Topic) error {
 		return fmt.Errorf("create topic %q: %w", t.Name, err)
 	}
 	return c.produce(ctx, t.Name, t.Records)
+}
+
+// createInternalTopics makes the brokers create the coordinators' topics now. Otherwise the first group would wait for
+// its client's retry, and none could start while a broker is stopped.
+func (c *Cluster) createInternalTopics(ctx context.Context) error {
+	err := c.withClient(func(client *kgo.Client) error {
+		for keyType := range int8(2) { // group, transaction
+			req := kmsg.NewPtrFindCoordinatorRequest()
+			req.CoordinatorType, req.CoordinatorKeys = keyType, []string{"stele-embedded"}
+			if _, err := client.SeedBrokers()[0].Request(ctx, req); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	for _, topic := range []string{kafka.GroupTopic, kafka.TransactionTopic} {
+		if err == nil {
+			err = c.awaitLeaders(ctx, topic)
+		}
+	}
+	return err
 }
 
 func withMessage(err error, message string) error {

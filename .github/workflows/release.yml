@@ -26,7 +26,9 @@ jobs:
         with:
           go-version: 1.26.x
           check-latest: true
-      - run: make dist
-      - run: gh release create "$GITHUB_REF_NAME" bin/dist/* --verify-tag --generate-notes
+      - uses: goreleaser/goreleaser-action@v6
+        with:
+          version: v2.11.2
+          args: release --clean
         env:
-          GH_TOKEN: ${{ github.token }}
+          GITHUB_TOKEN: ${{ github.token }}

@@ -212,6 +212,7 @@ share.coordinator.state.topic.replication.factor=%d
 transaction.state.log.min.isr=%d
 share.coordinator.state.topic.min.isr=%d
 min.insync.replicas=%d
+group.initial.rebalance.delay.ms=0
 `, n.id, n.id, listener, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics,
 			filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)),
 			copies, copies, copies, copies, max(1, copies-1), max(1, copies-1), max(1, copies-1))

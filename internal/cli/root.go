@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -117,6 +118,9 @@ func (r *pipeWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
+// Commands returns the command tree, for generating manual pages and completion scripts.
+func Commands() *cobra.Command { return newRoot(&env{out: io.Discard, err: io.Discard}) }
+
 func newRoot(e *env) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "stele",
@@ -151,9 +155,9 @@ Start a node, then use any Kafka client, or the commands below:
 	_ = root.RegisterFlagCompletionFunc("output",
 		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	root.AddCommand(
-		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e),
-		newDoctor(e), newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e), newQuorum(e),
-		newUser(e), newACL(e), newToken(e), newProfile(e), newTier(e),
+		newServe(e), newReady(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e),
+		newGroup(e), newTxn(e), newDoctor(e), newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e),
+		newStorage(e), newQuorum(e), newUser(e), newACL(e), newToken(e), newProfile(e), newTier(e),
 	)
 	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)
@@ -226,7 +230,13 @@ func wrongArguments(cmd *cobra.Command, args []string) string {
 	return fmt.Sprintf("%s takes one %s, but was given %d arguments", shortPath(cmd), takes, len(args))
 }
 
+// release is the version, commit and date that a release build sets with -ldflags -X.
+var release string
+
 func version() string {
+	if release != "" {
+		return release + " " + runtime.Version()
+	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return "unknown"

@@ -33,7 +33,8 @@ func newServe(e *env) *cobra.Command {
 and 127.0.0.1:9093 (controller), and stores data in ./stele-data, which it formats on first start.
 
 Settings have Kafka's names. In order of precedence they come from --set, the environment
-(num.partitions is STELE_NUM_PARTITIONS), the --config file, and the defaults.`,
+(num.partitions is STELE_NUM_PARTITIONS), the --config file, and the defaults. With
+STELE_CONTAINER=true, as in the container image, the variables of the apache/kafka image work too.`,
 		Example: `  stele serve
   stele serve --data-dir /var/lib/stele --set num.partitions=6
   stele serve --config server.properties
@@ -58,9 +59,21 @@ Settings have Kafka's names. In order of precedence they come from --set, the en
 
 func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	sources := config.Sources{
-		Set: o.set, Env: os.Environ(), FileName: o.configFile, DataDir: o.dataDir, ReadFile: os.ReadFile,
+		Set: o.set, Env: os.Environ(), DataDir: o.dataDir, ReadFile: os.ReadFile,
+		Container: os.Getenv("STELE_CONTAINER") == "true",
 	}
-	if o.configFile != "" {
+	if sources.Container && !o.dirGiven {
+		sources.DataDir = ""
+	}
+	if _, err := os.Stat(config.ContainerFile); sources.Container && o.configFile == "" && !os.IsNotExist(err) {
+		o.configFile = config.ContainerFile
+	}
+	if sources.FileName = o.configFile; o.configFile == "" {
+		// An unconfigured node is for development, where a new group need not wait for more members.
+		if len(o.set) == 0 && !slices.ContainsFunc(sources.Env, setsQuorum) {
+			sources.File, sources.FileName = "group.initial.rebalance.delay.ms=0", "default"
+		}
+	} else {
 		text, err := os.ReadFile(o.configFile)
 		if err != nil {
 			return nil, nil, usagef("--config: %w", err)
@@ -82,6 +95,8 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	return c, warnings, nil
 }
 
+func setsQuorum(variable string) bool { return strings.Contains(variable, "_CONTROLLER_QUORUM_") }
+
 // serve runs a node until ctx is done or the node fails.
 func (e *env) serve(ctx context.Context, o serveOptions) error {
 	c, warnings, err := o.parse()
@@ -95,6 +110,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	for _, w := range warnings {
 		logger.Warn("configuration warning", "source", w.Source, "name", w.Name, "cause", w.Message)
 	}
+	logger.Info("starting", "version", version(), "memoryLimit", memoryLimit())
 	memoryCtx, stopMemory := context.WithCancel(ctx)
 	var memory sync.WaitGroup
 	memory.Go(func() { manageMemory(memoryCtx) })

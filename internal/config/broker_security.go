@@ -52,7 +52,7 @@ var tlsDefs = []Def{
 	{Name: "ssl.keymanager.algorithm", Type: String, Default: new("SunX509"), Scope: PerBroker, Support: javaCrypto, Doc: "Java key manager."},
 	{Name: "ssl.keystore.certificate.chain", Type: Password, Scope: PerBroker, Doc: "Certificate chain in PEM form, instead of ssl.keystore.location."},
 	{Name: "ssl.keystore.key", Type: Password, Scope: PerBroker, Doc: "Private key in PEM form, instead of ssl.keystore.location."},
-	{Name: "ssl.keystore.location", Type: String, Scope: PerBroker, Doc: "File with the private key and certificate chain. It is reloaded when it changes."},
+	{Name: "ssl.keystore.location", Type: String, Scope: PerBroker, Doc: "File with the private key and certificate chain. It is reloaded when it changes. A PEM file NAME.crt may have its key in NAME.key."},
 	{Name: "ssl.keystore.password", Type: Password, Scope: PerBroker, Doc: "Password of a JKS or PKCS12 key store."},
 	{Name: "ssl.keystore.type", Type: String, Default: new("JKS"), Check: storeTypes, Scope: PerBroker, Doc: "Format of the key store file. As in Java, JKS and PKCS12 each read both formats."},
 	{Name: "ssl.principal.mapping.rules", Type: String, Default: new("DEFAULT"), Doc: "Rules that map certificate subjects to user names."},

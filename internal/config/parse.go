@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf16"
@@ -169,6 +170,9 @@ type Sources struct {
 	// File is the text of a properties file, FileName its name for messages.
 	File     string
 	FileName string
+	// Container adds the variables and defaults of the apache/kafka image. Its variables rank below those with the prefix
+	// STELE_. It needs ReadFile.
+	Container bool
 	// DataDir is the default of log.dirs and of the metadata log.
 	DataDir string
 	// ReadFile reads the files that config providers refer to. If it is nil, such a reference is an error.
@@ -200,6 +204,9 @@ func (e *SyntaxError) Error() string {
 	return fmt.Sprintf("%q is not of the form name=value", e.Argument)
 }
 
+// commandVariables are read by the command line, and are not settings.
+var commandVariables = []string{"STELE_PROFILE", "STELE_CONFIG_DIR", "STELE_CONTAINER"}
+
 type given struct{ value, source string }
 
 // Parse merges and validates the static configuration. Unknown names, which may belong to plug-ins or newer releases,
@@ -225,14 +232,19 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 		seen[p.Key] = p.Line
 		b.given[p.Key] = given{p.Value, fmt.Sprintf("%s line %d", fileName, p.Line)}
 	}
+	if src.Container {
+		ignored, err := b.readContainerEnv(src)
+		if warnings = append(warnings, ignored...); err != nil {
+			return nil, warnings, err
+		}
+	}
 	for _, pair := range src.Env {
 		name, value, ok := strings.Cut(pair, "=")
 		if name == "KAFKA_OPTS" {
 			b.adoptSystemProperties(value)
 		}
-		// The two exceptions select a profile of the command line.
-		if ok && strings.HasPrefix(name, "STELE_") && name != "STELE_PROFILE" && name != "STELE_CONFIG_DIR" {
-			b.given[envName(name)] = given{value, "environment " + name}
+		if rest, ours := strings.CutPrefix(name, "STELE_"); ok && ours && !slices.Contains(commandVariables, name) {
+			b.given[envName(rest)] = given{value, "environment " + name}
 		}
 	}
 	for _, arg := range src.Set {
@@ -244,6 +256,9 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	}
 	if _, ok := b.given["log.dir"]; ok && b.given["log.dirs"].source == "--data-dir" {
 		delete(b.given, "log.dirs")
+	}
+	if src.Container {
+		b.setContainerDefaults(src)
 	}
 	if err := b.expandReferences(src); err != nil {
 		return nil, warnings, err
@@ -265,11 +280,11 @@ func PrintableName(name string) string {
 	return name
 }
 
-// envName converts a STELE_ variable to a setting name. As in Kafka's container image, _ stands for a dot, __ for an
+// envName converts a variable without its prefix to a setting name. As in Kafka's container image, _ stands for a dot, __ for an
 // underscore and ___ for a hyphen. It consults the table for names that contain underscores or capitals.
 func envName(env string) string {
 	separators := strings.NewReplacer("___", "-", "__", "_", "_", ".")
-	plain := strings.ToLower(separators.Replace(strings.TrimPrefix(env, "STELE_")))
+	plain := strings.ToLower(separators.Replace(env))
 	if _, ok := brokerTable.byName[plain]; ok {
 		return plain
 	}

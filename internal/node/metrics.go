@@ -45,6 +45,7 @@ func (n *Node) listenHTTP() error {
 	metrics.Register(n.collect)
 	metrics.Register(n.collectCertificates)
 	pages := telemetry.Handler(metrics, n.readiness)
+	pages.HandleFunc("GET /readyz/in-sync", n.serveInSync)
 	if n.opts.Profiles != nil {
 		pages.Handle("/debug/pprof/", n.forAdministrators(n.opts.Profiles))
 	}

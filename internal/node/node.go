@@ -82,6 +82,7 @@ type Node struct {
 	http      *telemetry.Endpoint
 	readiness *telemetry.Readiness
 	running   atomic.Bool // set once all components are assigned
+	caughtUp  atomic.Bool // see serveInSync
 
 	joined        chan struct{} // closed when the node first becomes a voter; immediately on a broker-only node
 	repairsLogged []string      // by warnOfTooFewReplicas

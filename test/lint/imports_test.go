@@ -84,6 +84,7 @@ var layers = []layer{
 	{"embedded", "config vfs metadata log node", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
+	{"deploy/assets", "cli", 0},
 }
 
 // layerOf returns the index of the layer in a directory relative to the module root, or -1.
@@ -162,7 +163,7 @@ func TestImportsFollowTheLayers(t *testing.T) {
 			if imported == module+"/internal/tier/s3" && dir != "internal/node" {
 				t.Errorf("%s imports %s; use tier.Store, which internal/node opens", dir, imported)
 			}
-			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" {
+			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" && dir != "deploy/assets" {
 				t.Errorf("%s imports %s; flags and commands belong in internal/cli", dir, imported)
 			}
 		}

@@ -86,6 +86,15 @@ func (l *loader) readStore(v config.Values, prefix string, withKeys bool) (s sto
 	password, keyPassword := v.String(prefix+".password"), v.String("ssl.key.password")
 	switch {
 	case strings.EqualFold(v.String(prefix+".type"), "PEM"):
+		// Kubernetes and most certificate tools store the key in a file of its own.
+		name, isCertificate := strings.CutSuffix(v.String(prefix+".location"), ".crt")
+		if withKeys && isCertificate && !bytes.Contains(data, []byte("PRIVATE KEY-----")) {
+			key, err := l.read(name + ".key")
+			if err != nil {
+				return store{}, fmt.Errorf("it has no private key: %w", err)
+			}
+			data = slices.Concat(key, []byte("\n"), data)
+		}
 		return parsePEM(string(data), keyPassword, withKeys)
 	case pemBlock.Match(data):
 		return store{}, fmt.Errorf("the file is in PEM format; set %s.type=PEM", prefix)

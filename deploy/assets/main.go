@@ -1,0 +1,63 @@
+// Command assets writes the generated files of a release into a directory: manual pages in man, completion scripts in
+// completions, and the container image's file system without the binary in rootfs. The output depends only on the
+// source and on SOURCE_DATE_EPOCH.
+package main
+
+import (
+	"encoding/pem"
+	"errors"
+	"log"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra/doc"
+	"golang.org/x/crypto/x509roots/fallback/bundle"
+
+	"github.com/stelelog/stele/internal/cli"
+)
+
+func main() {
+	if len(os.Args) != 2 {
+		log.Fatal("usage: assets DIRECTORY")
+	}
+	if err := write(os.Args[1]); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func write(dir string) error {
+	for _, name := range []string{
+		"man", "completions", "rootfs/etc/ssl/certs", "rootfs/etc/kafka/secrets", "rootfs/mnt/shared/config",
+		"rootfs/tmp", "data",
+	} {
+		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
+			return err
+		}
+	}
+	root := cli.Commands()
+	root.DisableAutoGenTag = true
+	header := &doc.GenManHeader{Section: "1", Source: "Stele", Manual: "Stele Manual"}
+	file := func(name, text string) error { return os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644) }
+	return errors.Join(
+		doc.GenManTree(root, header, filepath.Join(dir, "man")),
+		root.GenBashCompletionFileV2(filepath.Join(dir, "completions/stele.bash"), true),
+		root.GenZshCompletionFile(filepath.Join(dir, "completions/_stele")),
+		root.GenFishCompletionFile(filepath.Join(dir, "completions/stele.fish"), true),
+		os.Chmod(filepath.Join(dir, "rootfs/tmp"), os.ModeSticky|0o777),
+		file("rootfs/etc/passwd", "stele:x:1000:1000:Stele:/var/lib/kafka/data:/sbin/nologin\n"),
+		file("rootfs/etc/group", "stele:x:1000:\n"),
+		file("rootfs/etc/ssl/certs/ca-certificates.crt", publicRoots()),
+	)
+}
+
+// publicRoots returns Mozilla's CA certificates, for S3 and OAuth servers. The build machine's would differ from build to
+// build, and may include private ones. Roots with constraints are left out, because a PEM file cannot express them.
+func publicRoots() string {
+	var text []byte
+	for root := range bundle.Roots() {
+		if root.Constraint == nil {
+			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
+		}
+	}
+	return string(text)
+}

@@ -1,0 +1,81 @@
+image:
+  # No image is published yet. Build one with `make image`, and push it to your registry.
+  repository: localhost/stele
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of nodes. Before you lower it, move the last nodes' partitions away with `stele partition reassign`.
+replicas: 3
+# The first nodes are also the controller quorum: 1, 3 or 5. This cannot change after the installation.
+controllers: 3
+# Default: NAMESPACE-RELEASE. This cannot change after the installation.
+clusterId: ""
+clusterDomain: cluster.local
+
+# Further settings by their Kafka names. They override the chart's defaults.
+settings: {}
+# Further environment variables of the nodes, as in a container's specification.
+env: []
+
+persistence:
+  size: 50Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+
+# A node sizes its memory budgets from the limit. The page cache counts against it too, so more memory means fewer reads
+# from the disk.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+tls:
+  # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. All listeners then use TLS, and nodes
+  # authenticate each other with this certificate. It needs the usages "server auth" and "client auth", and the names
+  # that `helm get notes` prints. A renewed certificate is used without a restart.
+  secretName: ""
+
+sasl:
+  # A secret with node-password and admin-password, of letters, digits, "-" and "_". All listeners then require
+  # SCRAM-SHA-512, and ACLs are enforced. The super users "node" and "admin" are created at the installation.
+  secretName: ""
+
+tieredStorage:
+  # s3://BUCKET/PREFIX enables tiered storage.
+  url: ""
+  region: ""
+  # For a server other than Amazon S3.
+  endpoint: ""
+  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without one, annotate the service account with a role.
+  secretName: ""
+
+externalAccess:
+  # LoadBalancer or NodePort creates one service per node for clients outside Kubernetes.
+  type: ""
+  # The name under which clients reach a node; {id} is the node's number. Point these names at the services.
+  host: ""
+  # With LoadBalancer, the port of every service. With NodePort, node N uses firstNodePort + N.
+  port: 9094
+  firstNodePort: 31090
+  # Annotations of the services, in which {id} is replaced too.
+  annotations: {}
+  # External access is rejected without TLS and SASL, unless this is set.
+  allowInsecure: false
+
+serviceAccount:
+  annotations: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+# Default: nodes prefer different hosts.
+affinity: {}
+topologySpreadConstraints: []
+# Set to null on OpenShift, which assigns the IDs.
+podSecurityContext:
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+# Time for handing over partitions and flushing the logs.
+terminationGracePeriodSeconds: 300

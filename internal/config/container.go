@@ -1,0 +1,99 @@
+package config
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// The conventions of the apache/kafka container image (KIP-975).
+const (
+	// ContainerFile is where a properties file is mounted.
+	ContainerFile = "/mnt/shared/config/server.properties"
+
+	containerSecrets   = "/etc/kafka/secrets"
+	containerData      = "/var/lib/kafka/data"
+	containerClusterID = "5L6g3nShT-eMCtK--X86sw"
+)
+
+// kafkaDataDirs are the directories that Kafka's image uses if log.dirs is not set. They exist in Stele's image only if
+// a volume is mounted there.
+var kafkaDataDirs = []string{"/tmp/kraft-combined-logs", "/tmp/kafka-logs"}
+
+// jvmVariables configure the JVM and its logging, and are not settings.
+var jvmVariables = regexp.MustCompile(
+	`^KAFKA_(VERSION|(HEAP|JVM_PERFORMANCE|GC_LOG)_OPTS|JMX_(OPTS|HOSTNAME|PORT)|(TOOLS_)?LOG4J_.*)$`)
+
+// secretVariables name a file in containerSecrets. The setting gets its path, or for a password its content.
+var secretVariables = map[string]string{
+	"KAFKA_SSL_KEYSTORE_FILENAME":      "ssl.keystore.location",
+	"KAFKA_SSL_TRUSTSTORE_FILENAME":    "ssl.truststore.location",
+	"KAFKA_SSL_KEY_CREDENTIALS":        "ssl.key.password",
+	"KAFKA_SSL_KEYSTORE_CREDENTIALS":   "ssl.keystore.password",
+	"KAFKA_SSL_TRUSTSTORE_CREDENTIALS": "ssl.truststore.password",
+}
+
+// readContainerEnv applies CLUSTER_ID and the KAFKA_ variables.
+func (b *Broker) readContainerEnv(src Sources) (warnings []Warning, err error) {
+	for _, pair := range slices.Sorted(slices.Values(src.Env)) {
+		variable, value, _ := strings.Cut(pair, "=")
+		source, name := "environment "+variable, secretVariables[variable]
+		switch {
+		case variable == "CLUSTER_ID":
+			name = "cluster.id"
+		case !strings.HasPrefix(variable, "KAFKA_") || variable == "KAFKA_OPTS":
+			continue
+		case jvmVariables.MatchString(variable):
+			warnings = append(warnings, Warning{"environment", variable, "ignored: there is no JVM"})
+			continue
+		case name == "":
+			name = envName(strings.TrimPrefix(variable, "KAFKA_"))
+			// Kafka's image writes the value to a properties file, so it may have escapes and continued lines.
+			if parsed := ParseProperties("name=" + value); len(parsed) == 1 {
+				value = parsed[0].Value
+			}
+		case strings.HasSuffix(name, ".location"):
+			value = path.Join(containerSecrets, value)
+		default:
+			text, err := src.ReadFile(path.Join(containerSecrets, value))
+			if err != nil {
+				return warnings, &SourceError{source, err}
+			}
+			value = strings.TrimRight(string(text), "\r\n")
+		}
+		b.given[name] = given{value, source}
+	}
+	return warnings, nil
+}
+
+var listenerHost = regexp.MustCompile(`://(\[[^\]]*\]|[^:,]*):`)
+
+// setContainerDefaults makes a node reachable from outside its container, and keeps its data in a volume.
+func (b *Broker) setContainerDefaults(src Sources) {
+	set := func(name, value string, unless ...string) {
+		if !slices.ContainsFunc(append(unless, name), b.IsSet) {
+			b.given[name] = given{value, "container default"}
+		}
+	}
+	if advertised, ok := b.Given("advertised.listeners"); ok {
+		listeners := listenerHost.ReplaceAllString(advertised, "://:")
+		if b.HasRole("controller") && !b.IsSet("controller.listener.names") && !strings.Contains(listeners, "CONTROLLER:") {
+			listeners += ",CONTROLLER://127.0.0.1:9093"
+		}
+		set("listeners", listeners)
+	} else if !b.IsSet("listeners") {
+		set("listeners", "PLAINTEXT://:9092,CONTROLLER://127.0.0.1:9093")
+		set("advertised.listeners", "PLAINTEXT://localhost:9092")
+	}
+	set("cluster.id", containerClusterID)
+	set("http.listen", ":9644")
+	for _, dir := range kafkaDataDirs {
+		if _, err := src.ReadFile(dir); !errors.Is(err, fs.ErrNotExist) {
+			set("log.dirs", dir, "log.dir")
+		}
+	}
+	set("log.dirs", containerData, "log.dir")
+}

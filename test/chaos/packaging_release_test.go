@@ -1,0 +1,106 @@
+//go:build chaos && packaging
+
+package chaos
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestPackagingRelease(t *testing.T) {
+	release := func() string {
+		output(t, "make", "release")
+		return output(t, "cat", "bin/release/SHA256SUMS")
+	}
+	if first, second := release(), release(); first != second || strings.Count(first, "\n") != 8 {
+		t.Errorf("two builds have these checksums:\n%s\n%s", first, second)
+	}
+	output(t, "sh", "-c", "cd bin/release && sha256sum --check SHA256SUMS")
+	find := func(pattern string) string {
+		files, _ := filepath.Glob(filepath.Join(repository, "bin/release", pattern))
+		if len(files) != 1 {
+			t.Fatalf("%s matches %v", pattern, files)
+		}
+		path, _ := filepath.Abs(files[0])
+		return path
+	}
+	for _, listing := range [][]string{
+		{"tar", "--list", "--file", find("*_darwin_arm64.tar.gz")},
+		{"rpm", "--dbpath", folder(t), "--query", "--list", "--package", find("*.aarch64.rpm")},
+	} {
+		files := output(t, listing...)
+		for _, name := range []string{"stele\n", "stele-serve.1\n", "_stele\n", "stele.fish\n"} {
+			if !strings.Contains(files, name) {
+				t.Errorf("%q lacks %q:\n%s", listing, name, files)
+			}
+		}
+	}
+	t.Run("deb", func(t *testing.T) { testDeb(t, find("*_"+runtime.GOARCH+".deb")) })
+}
+
+// bootSystemd starts systemd in a container whose root is a throwaway overlay of this machine's. It sees only empty
+// targets and Stele's unit, so it starts none of the machine's services.
+func bootSystemd(t *testing.T) *container {
+	dir := smallDisk(t, 512)
+	for _, name := range []string{"upper", "work", "root"} {
+		must(t, os.Mkdir(filepath.Join(dir, name), 0o755))
+	}
+	root := filepath.Join(dir, "root")
+	must(t, unix.Mount("overlay", root, "overlay", 0, fmt.Sprintf("lowerdir=/,upperdir=%s/upper,workdir=%[1]s/work", dir)))
+	t.Cleanup(func() { unix.Unmount(root, unix.MNT_DETACH) })
+	c := newContainer(t, root, newNetwork(t, 1), 1, []string{"server"})
+	must(t, os.Mkdir(root+"/units", 0o755))
+	for _, target := range []string{"default", "sysinit", "basic", "shutdown", "multi-user", "network-online"} {
+		must(t, os.WriteFile(root+"/units/"+target+".target", []byte("[Unit]\nDefaultDependencies=no\n"), 0o644))
+	}
+	must(t, os.Symlink("/usr/lib/systemd/system/stele.service", root+"/units/stele.service"))
+	c.mount("tmpfs", "tmpfs", "/run", "mode=755")
+	c.args = []string{"/lib/systemd/systemd"}
+	c.env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "container=runc", "SYSTEMD_UNIT_PATH=/units",
+		"SYSTEMD_GENERATOR_PATH=/none"}
+	for _, name := range strings.Fields(
+		"CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD SETGID SETPCAP SETUID SYS_ADMIN SYS_CHROOT SYS_PTRACE") {
+		c.capabilities = append(c.capabilities, "CAP_"+name)
+	}
+	c.start()
+	c.await("systemctl", "is-active", "default.target")
+	return c
+}
+
+func testDeb(t *testing.T, deb string) {
+	c := bootSystemd(t)
+	output(t, "cp", deb, c.rootfs+"/stele.deb")
+	shell := func(script string) string { return c.exec("", "sh", "-ec", script) }
+	shell("dpkg --install /stele.deb; systemctl start stele")
+	c.await("stele", "ready")
+	commit := strings.TrimSpace(output(t, "git", "rev-parse", "--short=7", "HEAD"))
+	if version := shell("stele --version"); !strings.Contains(version, "("+commit) {
+		t.Errorf("the version is %q, want commit %s", version, commit)
+	}
+	c.exec("kept\n", "stele", "produce", "t")
+	status := shell(`p=/proc/$(systemctl show --property MainPID --value stele); stat -c 'user %U' $p; cat $p/status`)
+	for _, want := range []string{"user stele\n", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"} {
+		if !strings.Contains(status, want) {
+			t.Errorf("the process lacks %q:\n%s", want, status)
+		}
+	}
+	// 2.0 is well within the rating "OK".
+	shell("systemd-analyze security --offline=true --threshold=20 /usr/lib/systemd/system/stele.service")
+
+	// An upgrade keeps the settings and does not restart the node. Removal stops it and keeps the data.
+	shell(`echo num.partitions=2 >>/etc/stele/server.properties; before=$(systemctl show --property MainPID stele)
+		dpkg --install /stele.deb; grep num.partitions=2 /etc/stele/server.properties
+		test "$before" = "$(systemctl show --property MainPID stele)"
+		dpkg --remove stele; test ! -e /usr/bin/stele; test -e /var/lib/stele/.kafka_cleanshutdown
+		dpkg --install /stele.deb; systemctl start stele`)
+	c.await("stele", "ready")
+	if got := shell("stele consume t --stop-at-end"); got != "kept\n" {
+		t.Errorf("after reinstalling, read %q", got)
+	}
+}
