@@ -16,5 +16,5 @@ if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
 fi
 if [ ! -x "$prefix/bin/docker-compose" ]; then
 	micromamba create -y -q -p "$prefix" -c conda-forge goreleaser=2.11.2 kubernetes-helm=4.2.0 etcd=3.4.16 \
-		kubernetes-server=1.34.3 kubernetes-client=1.34.3 docker-compose
+		kubernetes-server=1.34.3 kubernetes-client=1.34.3 docker-compose=5.5.1
 fi

@@ -22,8 +22,8 @@ import (
 
 const repository = "../.."
 
-// output runs a command in the repository's root, and returns its standard output.
-func output(t *testing.T, args ...string) string {
+// stdout runs a command in the repository's root, and returns its standard output.
+func stdout(t *testing.T, args ...string) string {
 	t.Helper()
 	var stderr strings.Builder
 	cmd := exec.Command(args[0], args[1:]...)
@@ -54,12 +54,12 @@ type image struct {
 func buildImage(t *testing.T) *image {
 	dir := folder(t)
 	buildah := []string{"buildah", "--storage-driver=vfs", "--root=" + dir + "/images", "--runroot=" + dir + "/run"}
-	output(t, "make", "image", "IMAGE_BUILDER="+strings.Join(buildah, " "))
-	run := func(args ...string) string { return strings.TrimSpace(output(t, slices.Concat(buildah, args)...)) }
+	stdout(t, "make", "image", "IMAGE_BUILDER="+strings.Join(buildah, " "))
+	run := func(args ...string) string { return strings.TrimSpace(stdout(t, slices.Concat(buildah, args)...)) }
 	i := decode[struct{ Docker image }](t, run("inspect", "--type=image", "localhost/stele:dev")).Docker
 	i.rootfs = run("mount", run("from", "localhost/stele:dev"))
 	var size int
-	fmt.Sscan(output(t, "du", "--summarize", "--bytes", i.rootfs), &size)
+	fmt.Sscan(stdout(t, "du", "--summarize", "--bytes", i.rootfs), &size)
 	if t.Logf("the image has %.1f MB", float64(size)/1e6); size > 50e6 || i.Config.User != "1000:1000" {
 		t.Errorf("the image has %d bytes and runs as user %q", size, i.Config.User)
 	}
@@ -118,7 +118,7 @@ func (c *container) bind(source, target, access string) {
 
 // volume mounts a copy of the image's directory, as Docker does for a new volume.
 func (c *container) volume(target string) {
-	output(c.t, "cp", "--archive", c.rootfs+target, c.bundle+"/volume")
+	stdout(c.t, "cp", "--archive", c.rootfs+target, c.bundle+"/volume")
 	c.bind(c.bundle+"/volume", target, "rw")
 }
 
@@ -257,7 +257,7 @@ func TestPackagingImage(t *testing.T) {
 					Environment map[string]string
 					Memory      int64 `json:"mem_limit,string"`
 				}
-			}](t, output(t, "docker-compose", "--file", "deploy/container/"+file, "config", "--format=json")).Services
+			}](t, stdout(t, "docker-compose", "--file", "deploy/container/"+file, "config", "--format=json")).Services
 			names, w := slices.Sorted(maps.Keys(services)), newNetwork(t, len(services))
 			var nodes []*container
 			for h, name := range names {

@@ -54,8 +54,8 @@ func startKubernetes(t *testing.T) {
 	harness.Eventually(t, 3*time.Minute, 500*time.Millisecond, func() error {
 		return exec.Command("kubectl", "get", "--raw=/readyz").Run()
 	})
-	output(t, "kubectl", "create", "namespace", "kafka")
-	output(t, "kubectl", "label", "namespace", "kafka", "pod-security.kubernetes.io/warn=restricted")
+	stdout(t, "kubectl", "create", "namespace", "kafka")
+	stdout(t, "kubectl", "label", "namespace", "kafka", "pod-security.kubernetes.io/warn=restricted")
 }
 
 func helm(verb, release string, values ...string) (string, error) {
@@ -111,7 +111,7 @@ func install(t *testing.T, i *image, name string, secrets map[string]map[string]
 			ServiceName string
 			Template    struct{ Spec podSpec }
 		}
-	}](t, output(t, "kubectl", "get", "statefulset", name, "--output=json")).Spec
+	}](t, stdout(t, "kubectl", "get", "statefulset", name, "--output=json")).Spec
 	r := &release{t: t, image: i, network: newNetwork(t, 3), secrets: secrets, spec: set.Template.Spec}
 	for id := range 3 {
 		r.names = append(r.names, fmt.Sprintf("%s-%d.%s.kafka.svc.cluster.local", name, id, set.ServiceName))
@@ -129,7 +129,7 @@ func (r *release) runPod(h int) *container {
 		for _, v := range r.spec.Volumes {
 			if v.Name == m.Name && v.ConfigMap.Name != "" {
 				files = decode[struct{ Data map[string]string }](r.t,
-					output(r.t, "kubectl", "get", "configmap", v.ConfigMap.Name, "--output=json")).Data
+					stdout(r.t, "kubectl", "get", "configmap", v.ConfigMap.Name, "--output=json")).Data
 			} else if v.Name == m.Name {
 				files = r.secrets[v.Secret.SecretName]
 			}
@@ -219,7 +219,7 @@ func testChart(t *testing.T, i *image) {
 		r.network.heal()
 		r.awaitReady(last)
 	})
-	t.Run("TLS, SASL, tiered storage and external access", func(t *testing.T) { testSecuredChart(t, i) })
+	t.Run("secured and tiered with external access", func(t *testing.T) { testSecuredChart(t, i) })
 	for _, test := range []struct{ verb, release, values, want string }{
 		{"install", "stele-balanced", "externalAccess.type=LoadBalancer,externalAccess.allowInsecure=true," +
 			"externalAccess.host=kafka-\\{id\\}.example.com,externalAccess.annotations.name=kafka-\\{id\\},replicas=5", ""},

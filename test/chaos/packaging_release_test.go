@@ -15,13 +15,13 @@ import (
 
 func TestPackagingRelease(t *testing.T) {
 	release := func() string {
-		output(t, "make", "release")
-		return output(t, "cat", "bin/release/SHA256SUMS")
+		stdout(t, "make", "release")
+		return stdout(t, "cat", "bin/release/SHA256SUMS")
 	}
 	if first, second := release(), release(); first != second || strings.Count(first, "\n") != 8 {
 		t.Errorf("two builds have these checksums:\n%s\n%s", first, second)
 	}
-	output(t, "sh", "-c", "cd bin/release && sha256sum --check SHA256SUMS")
+	stdout(t, "sh", "-c", "cd bin/release && sha256sum --check SHA256SUMS")
 	find := func(pattern string) string {
 		files, _ := filepath.Glob(filepath.Join(repository, "bin/release", pattern))
 		if len(files) != 1 {
@@ -34,7 +34,7 @@ func TestPackagingRelease(t *testing.T) {
 		{"tar", "--list", "--file", find("*_darwin_arm64.tar.gz")},
 		{"rpm", "--dbpath", folder(t), "--query", "--list", "--package", find("*.aarch64.rpm")},
 	} {
-		files := output(t, listing...)
+		files := stdout(t, listing...)
 		for _, name := range []string{"stele\n", "stele-serve.1\n", "_stele\n", "stele.fish\n"} {
 			if !strings.Contains(files, name) {
 				t.Errorf("%q lacks %q:\n%s", listing, name, files)
@@ -75,11 +75,11 @@ func bootSystemd(t *testing.T) *container {
 
 func testDeb(t *testing.T, deb string) {
 	c := bootSystemd(t)
-	output(t, "cp", deb, c.rootfs+"/stele.deb")
+	stdout(t, "cp", deb, c.rootfs+"/stele.deb")
 	shell := func(script string) string { return c.exec("", "sh", "-ec", script) }
 	shell("dpkg --install /stele.deb; systemctl start stele")
 	c.await("stele", "ready")
-	commit := strings.TrimSpace(output(t, "git", "rev-parse", "--short=7", "HEAD"))
+	commit := strings.TrimSpace(stdout(t, "git", "rev-parse", "--short=7", "HEAD"))
 	if version := shell("stele --version"); !strings.Contains(version, "("+commit) {
 		t.Errorf("the version is %q, want commit %s", version, commit)
 	}
