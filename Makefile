@@ -35,7 +35,7 @@ build: ## build the static binary into bin/stele
 
 cross: ## compile all packages for Linux and macOS, amd64 and arm64
 	for os in linux darwin; do for arch in amd64 arm64; do \
-		GOOS=$$os GOARCH=$$arch $(GO) build -trimpath ./... || exit 1; \
+		GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
 	done; done
 
 release: ## archives, deb and rpm packages and their checksums in bin/release; needs goreleaser
@@ -100,7 +100,8 @@ sim-consumer:
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	MINUTES=$(MINUTES) test/chaos/run.sh
 
-packaging: ## install and run the deb, the image, the compose files and the Helm chart; needs root and deploy/install-tools.sh
+packaging: ## install and run the deb, the image, the compose files and the Helm chart; needs root and micromamba
+	deploy/install-tools.sh
 	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging -timeout 1h -v -run '^TestPackaging' ./test/chaos
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them

@@ -142,7 +142,8 @@ func nodeConfig(o Options, m *member, controller string) (*config.Broker, error)
 		"default.replication.factor": replicas, "group.initial.rebalance.delay.ms": "0",
 		"offsets.topic.num.partitions": "1", "offsets.topic.replication.factor": replicas,
 		"transaction.state.log.num.partitions": "1", "transaction.state.log.replication.factor": replicas,
-		"transaction.state.log.min.isr": "1",
+		"transaction.state.log.min.isr": "1", "share.coordinator.state.topic.min.isr": "1",
+		"share.coordinator.state.topic.num.partitions": "1", "share.coordinator.state.topic.replication.factor": replicas,
 		// A test must not fail because the disk of the machine that runs it is nearly full.
 		"log.dir.reserve.bytes": "0", "log.dir.soft.limit.bytes": "0",
 		// Only MoveLeader and stopping a broker change leaders.

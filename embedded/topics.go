@@ -66,16 +66,16 @@ func (c *Cluster) createTopic(ctx context.Context, t Topic) error {
 // its client's retry, and none could start while a broker is stopped.
 func (c *Cluster) createInternalTopics(ctx context.Context) error {
 	err := c.withClient(func(client *kgo.Client) error {
-		for keyType := range int8(2) { // group, transaction
+		for keyType := range int8(3) { // group, transaction, share; the key has the form that the last one needs
 			req := kmsg.NewPtrFindCoordinatorRequest()
-			req.CoordinatorType, req.CoordinatorKeys = keyType, []string{"stele-embedded"}
+			req.CoordinatorType, req.CoordinatorKeys = keyType, []string{"embedded:" + kafka.ZeroUUID.String() + ":0"}
 			if _, err := client.SeedBrokers()[0].Request(ctx, req); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	for _, topic := range []string{kafka.GroupTopic, kafka.TransactionTopic} {
+	for _, topic := range []string{kafka.GroupTopic, kafka.TransactionTopic, kafka.ShareTopic} {
 		if err == nil {
 			err = c.awaitLeaders(ctx, topic)
 		}

@@ -163,6 +163,24 @@ func TestHostNameFallsBackToTheCommonName(t *testing.T) {
 }
 
 // Key stores are replaced in place, so a reload may see any prefix of one.
+func TestCertificateFileMayHaveItsKeyBesideIt(t *testing.T) {
+	identity := pki.NewCA("ca").Issue("node")
+	dir, l := t.TempDir(), newLoader(Env{})
+	write := func(name string, data []byte) {
+		if err := os.WriteFile(dir+"/"+name, data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("tls.crt", identity.CertificatePEM())
+	v := values(t, "ssl.keystore.type=PEM", "ssl.keystore.location="+dir+"/tls.crt")
+	_, err := l.keyPairs(v)
+	wantError(t, err, "it has no private key")
+	write("tls.key", bytes.Replace(identity.PEM(), identity.CertificatePEM(), nil, 1))
+	if pairs, err := l.keyPairs(v); err != nil || len(pairs) != 1 {
+		t.Errorf("%d key pairs: %v", len(pairs), err)
+	}
+}
+
 func TestTruncatedStoreIsAnError(t *testing.T) {
 	for _, name := range []string{"keytool.jks", "keytool.p12"} {
 		whole := fixture(t, name)
