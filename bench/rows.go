@@ -89,7 +89,7 @@ func allRows(every bool) []row {
 		name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster,
 		measure: (*bench).leaderships,
 	})
-	rows = append(append(rows, groupRows...), tierRows...)
+	rows = append(append(append(rows, groupRows...), shareRows...), tierRows...)
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
 		l := base

@@ -81,6 +81,9 @@ type PartitionExplanation struct {
 	// Tier is nil unless the partition is tiered.
 	Tier *wire.TierPartition `json:"tier,omitempty"`
 
+	// InFlight lists the oldest records that a share group has delivered and not completed.
+	InFlight []wire.InFlight `json:"inFlight,omitempty"`
+
 	Finding string `json:"finding"`
 	Verdict string `json:"verdict"`
 	Advice  string `json:"advice,omitempty"`
@@ -154,7 +157,7 @@ func explain(
 		return x, err
 	}
 	x.At = now
-	committed, err := adm.FetchOffsets(ctx, group)
+	committed, lags, err := x.offsets(ctx, adm)
 	if err != nil {
 		return x, WrapError(what, err)
 	}
@@ -185,6 +188,15 @@ func explain(
 		p.MemberID = owner[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
 	}
 	err = x.queryLeaders(ctx, client, now)
+	if x.Protocol == ShareProtocol {
+		x.queryInFlight(ctx, client)
+		for i := range x.Partitions {
+			p := &x.Partitions[i]
+			if lag := lags[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]; lag >= 0 {
+				p.Lag, p.StableLag = min(p.Lag, lag), min(p.StableLag, lag)
+			}
+		}
+	}
 	x.applyEvents(events, now.Add(-since))
 	return x, err
 }
@@ -199,7 +211,7 @@ func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32,
 	}
 }
 
-// membersOf describes a classic or KIP-848 group, and returns the owner's member ID for each assigned partition.
+// membersOf describes a group of any type, and returns an owner's member ID for each assigned partition.
 func membersOf(
 	ctx context.Context, adm *kadm.Client, what, group string,
 ) (Explanation, map[kafka.TopicPartition]string, error) {
@@ -232,7 +244,7 @@ func membersOf(
 			}
 			x.Members = append(x.Members, member)
 		}
-	} else if g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound) {
+	} else if !x.describeShare(ctx, adm) && g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound) {
 		return x, owner, WrapError(what, g.Err, g.ErrMessage)
 	}
 	for _, m := range x.Members {

@@ -78,6 +78,7 @@ func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 		x.remarkOnOutOfRange(p, memberships)
 		x.remarkOnPartition(p)
 		x.remarkOnTier(p)
+		x.remarkOnShare(p)
 	}
 	x.remarkOnMembers()
 	x.remarkOnSlowPolls()
@@ -98,7 +99,8 @@ func (p *PartitionExplanation) last(kind ledger.Kind) *ledger.Event {
 // remarkOnPartition reports past changes of a partition's leader, replicas and committed offset.
 func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
-	if e := p.last(ledger.CommitMovedBack); e != nil && e.Reason != ledger.OffsetRestored {
+	if e := p.last(ledger.CommitMovedBack); e != nil && e.Reason != ledger.OffsetRestored &&
+		e.Reason != ledger.ShareStateTruncated {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
 		x.addRemark(e,
 			"unless this followed a reset or truncation, look for a seek in the application or a reset-offsets command",

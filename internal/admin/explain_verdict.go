@@ -22,6 +22,7 @@ const (
 	FindingBelowLogStart  = "below-log-start"
 	FindingAboveLogEnd    = "above-log-end"
 	FindingAtRisk         = "at-risk"
+	FindingRedelivered    = "redelivered"
 	FindingHistory        = "history-differs"
 	FindingUnassigned     = "nobody-consumes"
 	FindingTransaction    = "open-transaction"
@@ -35,7 +36,7 @@ const (
 var findingsBySeverity = []string{
 	FindingTopicGone, FindingUnavailable, FindingTruncated, FindingMaybeTruncated, FindingRemoved, FindingEpochUnknown,
 	FindingBelowLogStart, FindingAboveLogEnd, FindingAtRisk, FindingHistory, FindingUnassigned, FindingTransaction,
-	FindingHot, FindingNoCommit, FindingBehind, FindingUnchecked, FindingFine,
+	FindingRedelivered, FindingHot, FindingNoCommit, FindingBehind, FindingUnchecked, FindingFine,
 }
 
 // riskTime is the time until deletion below which unconsumed records are reported as at risk.
@@ -133,7 +134,11 @@ func (x *Explanation) diagnose() {
 	counts := map[string]int{}
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
-		p.diagnose(len(x.Members) > 0)
+		if x.Protocol == ShareProtocol {
+			x.diagnoseShare(p)
+		} else {
+			p.diagnose(len(x.Members) > 0)
+		}
 		counts[p.Finding]++
 	}
 	var parts []string
@@ -157,7 +162,7 @@ func (x *Explanation) diagnose() {
 	default:
 		x.Verdict = "of " + display.Plural(len(x.Partitions), "partition") + ": " + strings.Join(parts, ", ")
 	}
-	if len(x.Members) == 0 && len(x.Partitions) > counts[FindingRemoved] {
+	if len(x.Members) == 0 && len(x.Partitions) > counts[FindingRemoved] && x.Protocol != ShareProtocol {
 		x.Verdict += "; it has no member, and its offsets expire offsets.retention.minutes after the last one left"
 	}
 }

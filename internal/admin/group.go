@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -48,14 +50,14 @@ type Group struct {
 	Missing []error `json:"-"`
 }
 
-// DescribeGroup describes a classic or KIP-848 group. It fails if the group does not exist.
+// DescribeGroup describes a group of any type. It fails if the group does not exist.
 func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, error) {
 	what := "describe group " + group
 	x, owner, err := membersOf(ctx, adm, what, group)
 	if err != nil {
 		return Group{}, err
 	}
-	committed, err := adm.FetchOffsets(ctx, group)
+	committed, lags, err := x.offsets(ctx, adm)
 	if err != nil {
 		return Group{}, WrapError(what, err)
 	}
@@ -102,6 +104,9 @@ func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, 
 			if offset.At >= 0 {
 				row.Lag = max(end.Offset-offset.At, 0)
 			}
+			if lag, ok := lags[kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}]; ok && lag >= 0 {
+				row.Lag = lag
+			}
 		} else if gone, _ := ends.Lookup(offset.Topic, -1); !IsUnknownTopic(gone.Err) {
 			view.Missing = append(view.Missing, offsetsMissing(offset.Topic))
 		}
@@ -135,6 +140,7 @@ type ResetTarget struct {
 	To      Position
 	Topics  []string
 	Execute bool
+	Share   bool // a group that does not exist is created as a share group
 }
 
 type offsetTarget struct {
@@ -265,6 +271,11 @@ func ResetOffsets(
 ) (rows []OffsetChange, isNew bool, err error) {
 	what := "reset offsets of group " + group
 	x, _, err := membersOf(ctx, adm, what, group)
+	// In a new cluster, the first request only starts the creation of __consumer_offsets.
+	for tries := 0; errors.Is(err, kerr.CoordinatorNotAvailable) && tries < 30 && ctx.Err() == nil; tries++ {
+		time.Sleep(100 * time.Millisecond)
+		x, _, err = membersOf(ctx, adm, what, group)
+	}
 	if err != nil {
 		return nil, false, err
 	}
@@ -272,7 +283,10 @@ func ResetOffsets(
 		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, x.State,
 			len(x.Members))
 	}
-	committed, err := adm.FetchOffsets(ctx, group)
+	if target.Share && x.Protocol != ShareProtocol && x.State != "Dead" && x.State != "" {
+		return nil, false, fmt.Errorf("%s: it is not a share group", what)
+	}
+	committed, _, err := x.offsets(ctx, adm)
 	if err != nil {
 		return nil, false, WrapError(what, err)
 	}
@@ -303,7 +317,7 @@ func ResetOffsets(
 		commit.Add(kadm.Offset{Topic: end.Topic, Partition: end.Partition, At: at.Offset, LeaderEpoch: at.LeaderEpoch})
 	}
 	if target.Execute {
-		if err := adm.CommitAllOffsets(ctx, group, commit); err != nil {
+		if err := setOffsets(ctx, adm, group, target.Share || x.Protocol == ShareProtocol, commit); err != nil {
 			return nil, false, WrapError(what, err)
 		}
 	}

@@ -155,12 +155,17 @@ func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []Gr
 		if err != nil {
 			return r, err
 		}
-		states := map[string]string{}
+		states, shares := map[string]string{}, map[string]string{}
 		for _, g := range listed.Groups {
-			if len(only) == 0 || wanted[g.Group] {
+			switch {
+			case len(only) > 0 && !wanted[g.Group]:
+			case g.GroupType == ShareProtocol:
+				shares[g.Group] = g.GroupState
+			default:
 				states[g.Group] = g.GroupState
 			}
 		}
+		r.groups, r.failed = d.shareLags(ctx, id, conn, shares)
 		for chunk := range slices.Chunk(slices.Collect(maps.Keys(states)), batchSize) {
 			req := kmsg.NewPtrOffsetFetchRequest()
 			for _, group := range chunk {

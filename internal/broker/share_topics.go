@@ -75,7 +75,7 @@ func (c *ShareChannel) DeadLetterTopic(ctx context.Context, name string) (maxBat
 	req.Topics = []kmsg.CreateTopicsRequestTopic{{
 		Topic: name, NumPartitions: -1, ReplicationFactor: -1,
 		Configs: []kmsg.CreateTopicsRequestTopicConfig{
-			{Name: deadLetterSetting, Value: new("true")}, {Name: "message.timestamp.type", Value: new("LogAppendTime")},
+			{Name: deadLetterSetting, Value: new("true")}, {Name: "message.timestamp.type", Value: new("CreateTime")},
 		},
 	}}
 	resp, err := c.broker.CreateInternalTopic(ctx, req)

@@ -29,6 +29,8 @@ type consumeOptions struct {
 	count      int64
 	format     string
 	isolation  string
+
+	shareGroup, acknowledge string
 }
 
 func newConsume(e *env) *cobra.Command {
@@ -46,6 +48,7 @@ If retention, an unclean election or a recreated topic resets the position, the 
 offset, the new offset and the cause are printed to standard error.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
+  stele consume jobs --share-group workers --count 10
   stele consume orders --from -1h --format '%p/%o@%e %k = %v'
   stele consume orders --partition 0 --from 1000 --count 10 --output json`,
 		Args: cobra.MinimumNArgs(1),
@@ -56,6 +59,8 @@ offset, the new offset and the cause are printed to standard error.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVarP(&o.group, "group", "g", "", "join this consumer group and commit the printed records")
+	flags.StringVar(&o.shareGroup, "share-group", "", "join this share group and acknowledge the printed records")
+	flags.StringVar(&o.acknowledge, "acknowledge", "accept", "with --share-group: accept, release or reject")
 	flags.StringVarP(&o.from, "from", "f", "",
 		"earliest, latest, an offset, a time, or a duration back such as -1h (default: latest; with --stop-at-end: earliest; in a group: its commits, else earliest)")
 	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil,
@@ -129,6 +134,11 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	print, err := recordPrinter(o.format)
 	if err != nil {
 		return err
+	}
+	if o.shareGroup != "" {
+		return e.consumeShare(cmd, o, print)
+	} else if cmd.Flags().Changed("acknowledge") {
+		return usagef("--acknowledge needs --share-group")
 	}
 	shared, d, err := e.consumerOptions(cmd.Flags())
 	if err != nil {

@@ -19,7 +19,8 @@ func newGroupExplain(e *env) *cobra.Command {
 		Long: `Diagnose a consumer group per partition and suggest actions. The report shows whether each
 committed offset is in range and passes leader epoch validation, where the log diverged, the
 lag in records and time, when retention will delete unconsumed records, the assigned member,
-and any transaction that blocks read_committed consumers.
+and any transaction that blocks read_committed consumers. For a share group it shows which
+records keep being redelivered, and which member holds them.
 
 Causes and past offset resets come from the brokers' events (see stele events). Everything
 else also works against Apache Kafka.`,
@@ -107,7 +108,8 @@ func (e *env) showExplanation(x admin.Explanation, again, verbose bool) error {
 	}
 	t := table{
 		header: []string{
-			"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN", "MEMBER", "FINDING",
+			"  TOPIC", "PARTITION", offsetHeader(x.Protocol), "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN",
+			"MEMBER", "FINDING",
 		},
 	}
 	for _, p := range x.Partitions {

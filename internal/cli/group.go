@@ -20,13 +20,14 @@ import (
 func newGroup(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "group",
-		Short: "List, describe, diagnose and delete consumer groups, and reset their offsets",
+		Short: "List, describe, diagnose and delete groups, and reset their offsets",
 		Example: `  stele group list
   stele group describe billing`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newGroupList(e), newGroupDescribe(e), newGroupExplain(e), newGroupDelete(e), newGroupReset(e))
+	cmd.AddCommand(newGroupList(e), newGroupDescribe(e), newGroupExplain(e), newGroupDelete(e), newGroupReset(e),
+		newGroupDeleteOffsets(e))
 	return cmd
 }
 
@@ -115,7 +116,8 @@ func (e *env) showGroup(view admin.Group) error {
 			return err
 		}
 	}
-	t := table{header: []string{"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "HIGH WATERMARK", "LAG", "MEMBER"}}
+	t := table{header: []string{"  TOPIC", "PARTITION", offsetHeader(view.Protocol), "EPOCH", "HIGH WATERMARK", "LAG",
+		"MEMBER"}}
 	for _, o := range view.Offsets {
 		t.add("  "+o.Topic, o.Partition, display.Number(o.CommittedOffset), display.Number(int64(o.CommittedEpoch)),
 			display.Number(o.HighWatermark), display.Number(o.Lag), display.Text(o.MemberID))
@@ -153,6 +155,36 @@ func newGroupDelete(e *env) *cobra.Command {
 	}
 }
 
+func offsetHeader(protocol string) string {
+	if protocol == admin.ShareProtocol {
+		return "START OFFSET"
+	}
+	return "COMMITTED"
+}
+
+func newGroupDeleteOffsets(e *env) *cobra.Command {
+	var topics []string
+	cmd := &cobra.Command{
+		Use:     "delete-offsets GROUP",
+		Short:   "Delete a group's offsets in topics that it no longer consumes",
+		Example: "  stele group delete-offsets billing --topic orders",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(topics) == 0 {
+				return usagef("group delete-offsets %s: required flag: --topic TOPIC", args[0])
+			}
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				if err := admin.DeleteOffsets(ctx, adm, args[0], topics); err != nil {
+					return err
+				}
+				return e.done("deleted", topics...)
+			})
+		},
+	}
+	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "topic whose offsets are deleted; may be repeated")
+	return cmd
+}
+
 func newGroupReset(e *env) *cobra.Command {
 	var target admin.ResetTarget
 	var to string
@@ -187,6 +219,7 @@ to the start and end of the log.`,
 	}
 	cmd.Flags().StringArrayVarP(&target.Topics, "topic", "t", nil, "topic whose offsets are reset; may be repeated")
 	cmd.Flags().StringVar(&to, "to", "", "earliest, latest, an offset, a time, a duration such as -1h, or +n / -n")
+	cmd.Flags().BoolVar(&target.Share, "share", false, "create the group as a share group if it does not exist")
 	cmd.Flags().BoolVar(&target.Execute, "execute", false, "apply the change instead of previewing it")
 	return cmd
 }

@@ -66,7 +66,7 @@ var tones = map[string]string{
 	"cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
 	admin.FindingAtRisk: "warning", admin.FindingUnassigned: "warning", admin.FindingTransaction: "warning",
 	admin.FindingHot: "warning", admin.FindingMaybeTruncated: "warning", admin.FindingRemoved: "warning",
-	admin.FindingEpochUnknown: "warning", admin.FindingHistory: "warning",
+	admin.FindingEpochUnknown: "warning", admin.FindingHistory: "warning", admin.FindingRedelivered: "warning",
 
 	"offline": "critical", "missing": "critical", "aborted": "critical", admin.FindingTopicGone: "critical",
 	admin.FindingUnavailable: "critical", admin.FindingTruncated: "critical", admin.FindingBelowLogStart: "critical",

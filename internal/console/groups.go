@@ -206,7 +206,7 @@ func resetOffsets(r *request) error {
 	if len(offsets) == 0 {
 		return invalid("there are no offsets to commit")
 	}
-	if err := r.adm().CommitAllOffsets(r.ctx, group, offsets); err != nil {
+	if err := admin.SetOffsets(r.ctx, r.adm(), group, offsets); err != nil {
 		return r.again(resetPage, admin.WrapError("reset offsets of group "+group, err))
 	}
 	return r.redirect(groupURL(group) + "&done=reset")

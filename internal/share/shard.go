@@ -145,9 +145,6 @@ func (s *Shard) Finish(time.Time, shard.WriteID, error) Effects { return Effects
 // Release returns the shard's share of Config.Memory. The shard must not be used afterwards.
 func (s *Shard) Release() { s.held.Release() }
 
-// Len returns the number of share partitions.
-func (s *Shard) Len() int { return len(s.states.Newest()) }
-
 // Handle serves a request. The reply waits until all records so far are committed.
 //
 // Initialize resets the state. Read fences older leaders, and truncates the state to the part of the log that the

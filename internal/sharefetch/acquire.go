@@ -118,7 +118,7 @@ func (p *partition) acquireFrom(q *quota, from, span int64, f *replica.FetchedPa
 	if !p.lock() {
 		return acquisition{}, nil
 	}
-	now := p.m.o.Now()
+	now := p.m.lockTime()
 	got := acquisition{ranges: p.state.Acquire(now, q.Claim, from, batches), commit: p.changedLocked()}
 	if len(got.ranges) == 0 {
 		return got, nil

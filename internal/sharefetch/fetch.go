@@ -151,6 +151,7 @@ type fetcher struct {
 	sources  []*partition // nil where the partition has failed
 	waiter   *waiter      // nil until the fetch has to wait
 	failed   bool         // a partition has an error
+	deferred bool         // a partition is left to the next fetch, because too many are loading
 	acquired []acquired
 }
 
@@ -172,17 +173,21 @@ func (f *fetcher) run(ctx context.Context) {
 			}
 		}
 	}
-	if f.req.Renew || len(f.sources) == 0 {
+	if f.req.Renew || len(f.sources) == 0 && !f.deferred {
 		return
 	}
-	expired := f.req.MaxWait <= 0 || f.failed
+	wait := f.req.MaxWait
+	if f.deferred {
+		wait = min(wait, maxPause)
+	}
+	expired := wait <= 0 || f.failed
 	if done, _ := f.attempt(expired); done || expired {
 		return
 	}
 	f.waiter = &waiter{woken: make(chan struct{}, 1), choosy: f.req.MinBytes > 1 || f.req.MaxRecords <= 0}
 	f.each(func(p *partition) { p.watch(f.waiter) })
 	defer f.each(func(p *partition) { p.leave(f.waiter) })
-	timer := time.NewTimer(f.req.MaxWait)
+	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	for !f.closed.Load() {
 		done, pending := f.attempt(expired)
@@ -220,7 +225,9 @@ func (f *fetcher) open(id kafka.TopicIDPartition, err error) (p *partition) {
 	if err == nil {
 		p, err = f.m.partition(f.session, id, true)
 	}
-	if err != nil {
+	if errors.Is(err, errTooManyLoads) {
+		f.deferred = true
+	} else if err != nil {
 		f.res.entry(id).Err, f.failed = err, true
 	}
 	return p

@@ -63,12 +63,20 @@ var (
 	ErrSessionLimitReached = errors.New("the limit of share sessions is reached; raise group.share.max.share.sessions")
 )
 
+// maxLoading limits the share partitions that load at the same time, because each has a goroutine and clients can name
+// any number of groups.
+const maxLoading = 2048
+
+var errTooManyLoads = errors.New("too many share partitions are loading")
+
 // A Manager holds the share sessions and share partitions of a broker. It is safe for concurrent use.
 type Manager struct {
-	o      Options
-	life   context.Context
-	cancel context.CancelFunc
-	counts counts
+	o       Options
+	life    context.Context
+	cancel  context.CancelFunc
+	counts  counts
+	loading atomic.Int32 // partitions whose state is being read
+	began   time.Time
 
 	mu       sync.Mutex
 	groups   map[string]*group
@@ -98,7 +106,7 @@ func New(o Options) *Manager {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	m := &Manager{o: o, groups: map[string]*group{}, held: shard.Account{Memory: o.Memory}}
+	m := &Manager{o: o, groups: map[string]*group{}, held: shard.Account{Memory: o.Memory}, began: time.Now()}
 	m.life, m.cancel = context.WithCancel(context.Background())
 	return m
 }
@@ -128,6 +136,9 @@ func (m *Manager) start(job func()) {
 		m.jobs.Go(job)
 	}
 }
+
+// lockTime returns the time for acquisition locks. Unlike Options.Now, it is not affected by steps of the wall clock.
+func (m *Manager) lockTime() time.Time { return m.began.Round(0).Add(time.Since(m.began)) }
 
 func (m *Manager) settingsOf(g *group) *Settings {
 	image := m.o.Image()
@@ -162,6 +173,10 @@ func (m *Manager) partition(s *session, id kafka.TopicIDPartition, load bool) (*
 		return nil, core.ErrClosed
 	}
 	if p = s.group.partitions[id]; p == nil || p.life.Err() != nil {
+		if m.loading.Load() >= maxLoading {
+			return nil, errTooManyLoads
+		}
+		m.loading.Add(1)
 		p = newPartition(m, s.group, hosted, role.LeaderEpoch)
 		s.group.partitions[id] = p
 	}

@@ -165,6 +165,7 @@ func (p *partition) call(req share.Request) share.Reply {
 
 // load reads the state from the coordinator, which also fences the previous leader.
 func (p *partition) load() {
+	defer p.m.loading.Add(-1)
 	for tries := 0; ; tries++ {
 		epochs := p.hosted.LeaderEpochs()
 		if !p.leads() {
@@ -341,7 +342,7 @@ func (p *partition) acknowledge(member string, acks []share.Acknowledgement) (*c
 	if !p.lock() {
 		return nil, errNothingAcquired
 	}
-	now := p.m.o.Now()
+	now := p.m.lockTime()
 	tally, err := p.state.Acknowledge(now, member, acks)
 	if err != nil {
 		return nil, err
@@ -393,7 +394,7 @@ func (p *partition) expire() {
 	if !p.lock() {
 		return
 	}
-	now := p.m.o.Now()
+	now := p.m.lockTime()
 	expired, next := p.state.Expire(now)
 	if p.timerAt = 0; next != 0 {
 		p.expireAtLocked(now, next)

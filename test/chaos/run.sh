@@ -33,7 +33,7 @@ if [ "$minutes" -lt 2 ]; then
 	1) turn "$seed" -run 'TestFullDisk|TestE072|TestSoftLimit|TestS064|TestTheMetadata' ;;
 	4) turn "$seed" -run TestE073 ;;
 	2) turn "$seed" -run 'TestStart|TestMemory' ;;
-	5) ROUNDS=${ROUNDS:-5} turn "$seed" -run 'TestHosts|TestAdminUnderFire' ;;
+	5) ROUNDS=${ROUNDS:-5} turn "$seed" -run 'TestHosts|TestAdminUnderFire|TestShareGroup' ;;
 	3) turn "$seed" -run 'TestCrowd|TestFloods|TestClientIsolation|TestB058' ;;
 	esac
 	exit

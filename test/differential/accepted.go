@@ -109,11 +109,6 @@ var Accepted = []Difference{
 				return m.ProducerID < 0 || m.ProducerEpoch < 0 || m.TransactionVersion < 0
 			})
 		}},
-	{"share-coordinator", "Stele has no share coordinator or share state topic", "Share groups are not implemented yet; Stele returns INVALID_REQUEST", always,
-		func(f Finding) bool {
-			req, ok := f.Request.(*kmsg.FindCoordinatorRequest)
-			return ok && req.CoordinatorType == 2 || f.inTopic("__share_group_state") || f.aboutResource("__share_group_state")
-		}},
 	{"limits-below-zero", "Fetch with a negative byte limit: Kafka returns UNKNOWN_SERVER_ERROR", "Stele treats the limit as 0 and returns the first batch", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FetchRequest)
@@ -194,10 +189,6 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "sasl.mechanism.inter.broker.protocol", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
 		}},
-	{"inactive-settings", "Kafka accepts settings of share groups and streams groups; Stele returns INVALID_CONFIG", "These settings would have no effect", always,
-		func(f Finding) bool {
-			return f.Key == 44 && alters(f.Request, "share.auto.offset.reset") && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 40
-		}},
 	{"negative-records", "A malformed flexible Produce request has a negative records length", "Kafka treats the records as null; Stele closes the connection, as for any invalid length", rare,
 		func(f Finding) bool {
 			return f.Key == produce && f.Version >= 9 && f.Path == "(fate) [a negative count]" && f.Stele == "connection closed"
@@ -228,14 +219,14 @@ const (
 )
 
 // NodeKeys lists the API keys that are compared. It excludes the transaction coordinator, security, newer group
-// protocol and share group APIs.
+// protocol and share group APIs; test/queues compares the latter.
 var NodeKeys = []int16{0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 27, 32, 33, 35, 37, 42, 44, 47, 48, 49, 55, 57, 60, 61, 74, 75}
 
-var unservedFeatures = []string{"transaction.version", "group.version", "share.version", "streams.version"}
+var unservedFeatures = []string{"transaction.version", "group.version", "streams.version"}
 
 var ownSettings = []string{"listeners", "advertised.listeners", "log.dirs", "log.dir", "controller.quorum.voters", "controller.quorum.bootstrap.servers", "node.id", "broker.id"}
 
-var ownDefaults = []string{"offsets.topic.replication.factor", "transaction.state.log.replication.factor", "transaction.state.log.min.isr", "share.coordinator.state.topic.replication.factor", "share.coordinator.state.topic.min.isr",
+var ownDefaults = []string{"offsets.topic.replication.factor", "transaction.state.log.replication.factor", "transaction.state.log.min.isr",
 	"listeners", "log.dirs", "log.dir", "node.id", "broker.id", "process.roles", "controller.listener.names", "advertised.listeners", "controller.quorum.voters"}
 
 var validTopic = regexp.MustCompile(`^[A-Za-z0-9._-]{1,249}$`)
@@ -287,35 +278,9 @@ func (f Finding) steleText(name string) string { return textOf(f.SteleElement, n
 // eitherText returns a string field from whichever server's element has it.
 func (f Finding) eitherText(name string) string { return cmp.Or(f.kafkaText(name), f.steleText(name)) }
 
-// aboutResource reports whether the finding concerns the named resource and only Kafka has it.
-func (f Finding) aboutResource(name string) bool {
-	return f.Key == 74 && f.Stele == absent && f.kafkaText("Name") == name ||
-		(f.Key == 32 || f.Key == 33 || f.Key == 44) && f.at("Resources[].ErrorCode") && f.kafkaText("ResourceName") == name && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 3
-}
-
 // steleTop reports whether only Stele returned the given top-level error.
 func (f Finding) steleTop(code int64) bool {
 	return number(f.KafkaResponse, "ErrorCode") == 0 && number(f.SteleResponse, "ErrorCode") == code
-}
-
-// inTopic reports whether the finding concerns the named topic.
-func (f Finding) inTopic(name string) bool {
-	if f.kafkaText("Topic") == name || f.steleText("Topic") == name {
-		return true
-	}
-	// Otherwise, check whether it is the only topic in the request.
-	names := map[string]bool{}
-	if f.Request == nil {
-		return false
-	}
-	topics := field(reflect.ValueOf(f.Request).Elem().Interface(), "Topics")
-	if !topics.IsValid() || topics.Kind() != reflect.Slice || topics.Len() == 0 || topics.Type().Elem().Kind() != reflect.Struct {
-		return false
-	}
-	for i := range topics.Len() {
-		names[textOf(topics.Index(i).Interface(), "Topic")] = true
-	}
-	return names[name] && (f.Kafka == absent || f.Stele == absent || len(names) == 1 || strings.HasPrefix(f.bare(), "Topics[].Partitions[]"))
 }
 
 // brokerResource reports whether the request describes a broker.
@@ -353,13 +318,6 @@ func negativeLimit(req *kmsg.FetchRequest) bool {
 		}
 	}
 	return false
-}
-
-func alters(req kmsg.Request, setting string) bool {
-	r, ok := req.(*kmsg.IncrementalAlterConfigsRequest)
-	return ok && slices.ContainsFunc(r.Resources, func(res kmsg.IncrementalAlterConfigsRequestResource) bool {
-		return slices.ContainsFunc(res.Configs, func(c kmsg.IncrementalAlterConfigsRequestResourceConfig) bool { return c.Name == setting })
-	})
 }
 
 // namesTwice reports whether any collection in a request has a duplicate name.

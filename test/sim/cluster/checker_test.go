@@ -166,8 +166,9 @@ func (j *checker) read(
 	if !(pos.LogStart <= pos.HighWatermark && pos.LastStable <= pos.HighWatermark && pos.HighWatermark <= pos.End) {
 		return nil, pos, fmt.Errorf("P2: %+v", pos)
 	}
-	// The other checks ignore records below the log start offset. Only the tiered topic ledger has retention.
-	if limit := j.w.deletable[topicPartition{p.topic.name, p.id}]; pos.LogStart > limit &&
+	// The other checks ignore records below the log start offset. Only the tiered topic ledger has retention, and
+	// the share coordinator prunes its own topic.
+	if limit := j.w.deletable[topicPartition{p.topic.name, p.id}]; pos.LogStart > limit && p.topic.name != shareTopic &&
 		!(j.w.tiers(p) && p.topic.kind.flush) {
 		return nil, pos, fmt.Errorf("the log starts at %d, but records were deleted only up to %d", pos.LogStart, limit)
 	}

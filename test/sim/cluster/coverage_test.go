@@ -48,7 +48,7 @@ var required = []string{
 	"scrub: segments repaired", "compaction: gaps read", "Go consumer: records", "Go consumer: assignments",
 	"tier: uploads", "tier: deleted objects", "tier: reads", "tier: replicas rebuilt", "tier: truncations",
 	"tier: leaders that continued the remote log",
-	"admin: topic setting changed",
+	"admin: topic setting changed", "share: records delivered again",
 	"order: a produce follows earlier operations",
 	"order: a read sees earlier operations",
 }

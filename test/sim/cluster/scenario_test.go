@@ -19,6 +19,7 @@ type scenario struct {
 	eligible bool // eligible leader replicas are kept (KIP-966)
 
 	transactions, compaction, tiering, reassignment, voterChanges, clockSteps, secured, bitRot bool
+	shareGroups                                                                                bool
 	// transactionVersion is the feature level. Below 2, all producers use the older protocol.
 	transactionVersion int16
 	// classicMembers is the percentage of Go consumers that use the classic protocol, or -1 without such consumers.
@@ -89,6 +90,8 @@ func newScenario(seed uint64) scenario {
 	for _, choices := range extremes {
 		add(chance(25), pick(rng, choices...))
 	}
+	s.shareGroups = chance(60)
+	add(s.shareGroups, shareSettings...)
 	return s
 }
 
@@ -100,7 +103,7 @@ func (s scenario) countFeatures(c *coverage) {
 		"no loss allowed": s.lossless, "every append synced": s.flushed, "without eligible leader replicas": !s.eligible,
 		"transactions": s.transactions, "transaction.version 0": s.transactions && s.transactionVersion == 0,
 		"compaction": s.compaction, "tiering": s.tiering, "reassignment": s.reassignment, "voter changes": s.voterChanges,
-		"bit rot": s.bitRot, "clock steps": s.clockSteps,
+		"share groups": s.shareGroups, "bit rot": s.bitRot, "clock steps": s.clockSteps,
 		"SASL and ACLs": s.secured, "Go consumers, classic": s.classicMembers > 0,
 		"Go consumers, KIP-848": s.classicMembers >= 0 && s.classicMembers < 100,
 	} {

@@ -34,6 +34,7 @@ type world struct {
 	checker     *checker
 	history     *history
 	readers     *readers // nil without Go consumers
+	queue       *queue   // nil without share groups
 	coverage    *coverage
 	remote      *remoteTier   // nil unless the topics are tiered
 	quiet       chan struct{} // closed when faults end, to trigger pending repairs
@@ -65,6 +66,9 @@ func newWorld(s scenario) *world {
 	}
 	if s.voterChanges {
 		w.controllers = hostCount
+	}
+	if s.shareGroups {
+		w.queue = &queue{w: w, records: map[queued]*fate{}}
 	}
 	if s.tiering {
 		w.remote = newRemoteTier(w)
@@ -365,6 +369,14 @@ func (w *world) run() {
 	if w.readers != nil && !w.converge(nil) { // their last commits
 		return
 	}
+	if w.shareGroups {
+		if err := w.queue.drain(); err != nil {
+			w.fail(err)
+		}
+		if !w.converge(nil) {
+			return
+		}
+	}
 	if w.bitRot {
 		if err := w.rot(); err != nil {
 			w.fail(err)
@@ -440,6 +452,9 @@ func (w *world) prepare() error {
 				return cmp.Or(exists(topic), a.set(ctx, topic, "internal.segment.bytes", "4000"))
 			})
 		}
+	}
+	if w.shareGroups {
+		steps = append(steps, func() error { return w.queue.prepare(a.client) })
 	}
 	for _, step := range steps {
 		if err := within(time.Minute, step); err != nil {
@@ -535,6 +550,9 @@ func (w *world) startClients() {
 		if !w.lossless {
 			w.running.Go(w.remote.electStaleReplicas)
 		}
+	}
+	for i := 0; w.shareGroups && i < 3; i++ {
+		start(w.queue.member(client("share")).run)
 	}
 	w.readers = w.startReaders()
 }

@@ -1,0 +1,162 @@
+package share
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// A fixture is a shard whose records are encoded and committed at once.
+type fixture struct {
+	*Shard
+	t     *testing.T
+	now   time.Time
+	log   []*Record
+	notes int
+}
+
+var testKey = Key{Group: "g:1", TopicID: kafka.UUID{7}}
+
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{t: t, now: time.Unix(1000, 0)}
+	f.load(0)
+	f.do(Request{Op: Initialize, StateEpoch: 2})
+	return f
+}
+
+// load starts a new shard from the log at and above offset from.
+func (f *fixture) load(from int64) {
+	b := metadata.NewDelta(metadata.EmptyImage())
+	for _, rec := range []metadata.Record{
+		&metadata.TopicRecord{Name: "t", TopicID: testKey.TopicID},
+		&metadata.PartitionRecord{TopicID: testKey.TopicID, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1},
+	} {
+		if err := b.Replay(rec, 0); err != nil {
+			f.t.Fatal(err)
+		}
+	}
+	f.Shard = NewShard(Config{UpdatesPerSnapshot: 3, ColdSnapshotInterval: time.Minute, PruneInterval: time.Minute})
+	f.SetImage(b.Apply(0, 0))
+	for offset := from; offset < int64(len(f.log)); offset++ {
+		f.Replay(offset, -1, f.log[offset])
+	}
+	f.Committed(int64(len(f.log)))
+	f.Loaded(f.now)
+}
+
+func (f *fixture) apply(fx Effects) {
+	for _, rec := range fx.Records {
+		key, value, err := EncodeRecord(rec)
+		if err == nil {
+			rec, _, err = DecodeRecord(key, value)
+		}
+		if err != nil {
+			f.t.Fatal(err)
+		}
+		f.Replay(int64(len(f.log)), -1, rec)
+		f.log = append(f.log, rec)
+	}
+	f.notes += len(fx.Notes)
+	f.Committed(int64(len(f.log)))
+}
+
+// do passes a request through its wire form.
+func (f *fixture) do(req Request) *Reply {
+	req.Key = testKey
+	fx := f.Handle(f.now, 1, &DecodeRequests(EncodeRequests([]Request{req}))[0])
+	f.apply(fx)
+	if !fx.Replies[0].AfterCommit {
+		f.t.Error("the reply does not wait for the commit")
+	}
+	return fx.Replies[0].Response.(*Reply)
+}
+
+// read reads as the leader of a log with the given pairs of epoch and start offset.
+func (f *fixture) read(pairs ...int64) string {
+	req := Request{Op: Read}
+	for i := 0; i < len(pairs); i += 2 {
+		req.LeaderEpoch = int32(pairs[i])
+		req.Epochs = append(req.Epochs, epoch.Entry{Epoch: req.LeaderEpoch, StartOffset: pairs[i+1]})
+	}
+	reply := f.do(req)
+	return fmt.Sprint(reply.StartOffset, reply.Ranges)
+}
+
+func (f *fixture) write(leaderEpoch int32, start int64, ranges ...Range) error {
+	return f.do(Request{Op: Write, StateEpoch: 2, LeaderEpoch: leaderEpoch, StartOffset: start, Ranges: ranges}).Err
+}
+
+// Offsets that an unclean election has given to other records are not taken as acknowledged (S4).
+func TestReadTruncatesTheStateAtTheDivergence(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		log  []int64
+		want string
+	}{
+		"clean election":               {[]int64{3, 0, 5, 50, 6, 100}, "80 [{85 99 acknowledged 1}]"},
+		"older epochs deleted":         {[]int64{6, 200}, "80 [{85 99 acknowledged 1}]"},
+		"within the in-flight offsets": {[]int64{3, 0, 5, 50, 6, 90}, "80 [{85 89 acknowledged 1}]"},
+		"below the start offset":       {[]int64{3, 0, 5, 50, 6, 60}, "60 []"},
+		"an epoch that the log lacks":  {[]int64{3, 0, 6, 70}, "50 []"},
+		"a longer log of other epochs": {[]int64{3, 0, 4, 30, 6, 500}, "30 []"},
+		"an empty log":                 {[]int64{6, 0}, "0 []"},
+	} {
+		f := newFixture(t)
+		f.read(3, 0, 5, 50)
+		if err := f.write(5, 80, Range{85, 99, Acknowledged, 1}); err != nil {
+			t.Fatal(err)
+		}
+		f.load(0)
+		for range 2 {
+			if got := f.read(c.log...); got != c.want || (f.notes == 0) != (got == "80 [{85 99 acknowledged 1}]") {
+				t.Errorf("%s: %s with %d events, want %s", name, got, f.notes, c.want)
+			}
+			f.load(0)
+		}
+	}
+}
+
+func TestStaleWritersAreFenced(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.read(0, 0, 4, 10)
+	if err := f.write(3, 5); !errors.Is(err, ErrFencedLeaderEpoch) {
+		t.Errorf("an older leader: %v", err)
+	}
+	err := errors.Join(f.write(4, 8), f.write(4, 5), f.do(Request{Op: Initialize, StateEpoch: 2}).Err)
+	if got := f.read(0, 0, 4, 10); err != nil || got != "8 []" {
+		t.Errorf("after delayed requests: %s, %v", got, err)
+	}
+	f.do(Request{Op: Delete})
+	f.do(Request{Op: Initialize, StateEpoch: 2})
+	if err := f.write(4, 9); !errors.Is(err, ErrFencedStateEpoch) {
+		t.Errorf("a leader of the deleted group: %v", err)
+	}
+}
+
+func TestPruningKeepsTheState(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.read(0, 0)
+	for i := range int64(20) {
+		if err := f.write(0, 0, Range{2*i + 1, 2*i + 1, Acknowledged, 1}); err != nil {
+			t.Fatal(err)
+		}
+		want := f.read(0, 0)
+		f.now = f.now.Add(time.Duration(i%3) * 40 * time.Second)
+		f.apply(f.Tick(f.now))
+		from, _ := f.TakePrunable()
+		if f.load(from); f.read(0, 0) != want || i%3 == 2 && from == 0 {
+			t.Fatalf("after pruning below %d: %s, want %s", from, f.read(0, 0), want)
+		}
+	}
+	f.SetImage(metadata.EmptyImage())
+	if f.apply(f.Tick(f.now.Add(time.Hour))); len(f.states.Newest()) > 0 {
+		t.Error("the state of a deleted topic remains")
+	}
+}

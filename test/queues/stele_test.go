@@ -1,0 +1,109 @@
+package queues
+
+import (
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/node"
+)
+
+const recording = "testdata/kafka.txt"
+
+// differences has Stele's result for the steps in which it deliberately differs from Kafka.
+var differences = map[string]string{
+	// Kafka stores the start offset that applied before an acknowledgement.
+	"acknowledgements: start offset": "{{{StartOffset=2 Lag=6}}}",
+	"limit: offsets":                 "{{{StartOffset=1 Lag=1}}}",
+	// Kafka splits ranges at earlier batches, and its limit on record locks is approximate.
+	"modes: record limit across batches": "{{{FirstOffset=23 LastOffset=32 DeliveryCount=1}}}",
+	"modes: up to the lock limit":        "{{{FirstOffset=33 LastOffset=99 DeliveryCount=1}}}",
+	"modes: at the lock limit":           "ok",
+	"modes: batch size": "{{{FirstOffset=100 LastOffset=119 DeliveryCount=1} " +
+		"{FirstOffset=120 LastOffset=129 DeliveryCount=1}}}",
+	// Kafka delivers deleted records of the batch that contains the log start offset.
+	"deletion: from the log start": "{{{FirstOffset=7 LastOffset=9 DeliveryCount=1}}}",
+	// Kafka's leader keeps the old state while a former member's connection is open.
+	"offsets: fetch after the reset": "{{{FirstOffset=3 LastOffset=9 DeliveryCount=1}}}",
+}
+
+func startStele(t *testing.T, dir string, more ...string) *node.Node {
+	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: slices.Concat([]string{
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
+	}, settings, more)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, err := node.Start(t.Context(), c, slog.New(slog.DiscardHandler), node.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(n.Kill)
+	if err := n.Ready(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// compare checks a transcript against the recording, in which instead replaces the results of some steps.
+func compare(t *testing.T, lines []string, instead map[string]string) {
+	text, err := os.ReadFile(recording)
+	if err != nil {
+		t.Fatal(err)
+	}
+	recorded := strings.Split(strings.TrimSpace(string(text)), "\n")
+	if len(recorded) != len(lines) {
+		t.Fatalf("%d steps, but %d are recorded", len(lines), len(recorded))
+	}
+	for i, want := range recorded {
+		step := want[:strings.LastIndex(want, ": ")]
+		if result, differs := instead[step]; differs {
+			if want == step+": "+result {
+				t.Errorf("%s is no longer a difference", step)
+			}
+			want = step + ": " + result
+		}
+		if lines[i] != want {
+			t.Errorf("\n got: %s\nwant: %s", lines[i], want)
+		}
+	}
+}
+
+// Sessions, acknowledgements and their errors are Kafka's: an opening fetch cannot acknowledge, and closing a session
+// releases exactly the member's own records (B-120, B-122).
+func TestB120_B122_responses_match_kafka(t *testing.T) {
+	t.Parallel()
+	compare(t, transcript(t, startStele(t, t.TempDir()).Addr("PLAINTEXT").String()), differences)
+}
+
+// After a crash, unfinished records are delivered again and accepted ones are not, wherever the gaps are.
+func TestB136_a_crash_keeps_acknowledgements_and_redelivers_the_rest(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	n := startStele(t, dir)
+	q := newQueue(t, n.Addr("PLAINTEXT").String(), "crash")
+	q.produce(10)
+	for _, round := range []struct {
+		want   string
+		accept batch
+	}{
+		{"{FirstOffset=0 LastOffset=9 DeliveryCount=1}", ack(5, 9, accept)},
+		{"{FirstOffset=0 LastOffset=4 DeliveryCount=2}", ack(1, 2, accept)},
+		{"{FirstOffset=0 LastOffset=0 DeliveryCount=3} {FirstOffset=3 LastOffset=4 DeliveryCount=3}", ack(0, 0, accept)},
+		{"{FirstOffset=3 LastOffset=4 DeliveryCount=4}", ack(3, 3, accept)},
+	} {
+		a := q.session("a")
+		if got := a.send(a.request(100)); got != "{{"+round.want+"}}" {
+			t.Fatalf("acquired %s, want %s", got, round.want)
+		}
+		if got := a.send(a.acknowledgement(round.accept)); got != "ok" {
+			t.Fatal(got)
+		}
+		n.Kill()
+		n = startStele(t, dir)
+		q.addr = n.Addr("PLAINTEXT").String()
+	}
+}
