@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
@@ -26,10 +27,12 @@ type member struct {
 	node      *node.Node // nil while stopped
 	stopWatch context.CancelFunc
 	watching  sync.WaitGroup
-	failure   error // written by the watching goroutine
+	failure   atomic.Pointer[error] // why the node stopped by itself
 }
 
 func (m *member) start(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, awaitTimeout)
+	defer cancel()
 	listen := func(string, string) (net.Listener, error) { return m.port.listen() }
 	n, err := node.Start(ctx, m.config, m.logger, node.Options{FS: m.files, Listen: listen})
 	if err == nil {
@@ -44,7 +47,8 @@ func (m *member) start(ctx context.Context) error {
 	watch, stop := context.WithCancel(context.Background())
 	m.node, m.stopWatch = n, stop
 	m.watching.Go(func() {
-		if m.failure = n.Wait(watch); m.failure != nil {
+		if err := n.Wait(watch); err != nil {
+			m.failure.Store(new(fmt.Errorf("node %d has failed: %w", m.id, err)))
 			n.Kill()
 		}
 	})
@@ -61,8 +65,8 @@ func (m *member) stop(how func(*node.Node)) error {
 	n := m.node
 	m.node = nil
 	defer m.port.reserve()
-	if m.failure != nil {
-		return fmt.Errorf("node %d had failed: %w", m.id, m.failure)
+	if err := m.failure.Swap(nil); err != nil {
+		return *err
 	}
 	how(n)
 	return nil

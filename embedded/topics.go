@@ -167,6 +167,11 @@ func (c *Cluster) await(ctx context.Context, check func(*metadata.Image) error) 
 	defer tick.Stop()
 	for _, m := range c.running() {
 		for err := check(m.node.Image()); err != nil; err = check(m.node.Image()) {
+			for _, other := range c.members {
+				if failure := other.failure.Load(); failure != nil {
+					return *failure
+				}
+			}
 			select {
 			case <-ctx.Done():
 				return errors.Join(err, ctx.Err())

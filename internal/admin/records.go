@@ -227,7 +227,7 @@ func (p *partitionScan) visit(
 			from = max(from, b.NextOffset())
 		}
 		if from == before {
-			return to, nil // compaction removed the rest of the range
+			return to, nil // the log was truncated
 		}
 		if total += len(response.RecordBatches); !more(total) {
 			break
@@ -315,10 +315,22 @@ func (p *partitionScan) fetch(
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
 	const readUncommitted, readCommitted = 0, 1
-	response, err = p.atLeader().fetchIsolated(ctx, p.client, offset, maxBytes, readCommitted)
-	if err != nil || offset < response.LastStableOffset {
-		return response, true, err
+	// A response is also empty while a read from the remote tier is pending, which must not pass for the end of the log.
+	for retry := time.NewTicker(50 * time.Millisecond); ; {
+		for _, isolation := range []int8{readCommitted, readUncommitted} {
+			if response, err = p.atLeader().fetchIsolated(ctx, p.client, offset, maxBytes, isolation); err != nil {
+				return nil, false, err
+			}
+			first := record.Batch(response.RecordBatches)
+			if offset >= response.HighWatermark || len(first) >= record.HeaderSize &&
+				(isolation == readCommitted || first.LastOffset() >= response.LastStableOffset) {
+				return response, isolation == readCommitted, nil
+			}
+		}
+		select {
+		case <-retry.C:
+		case <-ctx.Done():
+			return nil, false, fmt.Errorf("read offset %d: %w", offset, ctx.Err())
+		}
 	}
-	response, err = p.atLeader().fetchIsolated(ctx, p.client, offset, maxBytes, readUncommitted)
-	return response, false, err
 }

@@ -131,11 +131,12 @@ func (e *env) withConnectionFlags(cmd *cobra.Command, fix string) string {
 	if !ok {
 		return fix
 	}
-	// A quoted name can contain the separator. Only a command with a single step has such names.
-	if !strings.Contains(rest, "'") {
-		rest = strings.ReplaceAll(rest, " && stele ", " && "+prefix)
+	// A quoted name can contain the separator. Only the last step of a command has quoted words.
+	steps, quoted, isQuoted := strings.Cut(rest, "'")
+	if isQuoted {
+		quoted = "'" + quoted
 	}
-	return prefix + rest
+	return prefix + strings.ReplaceAll(steps, " && stele ", " && "+prefix) + quoted
 }
 
 func (e *env) showReport(r doctor.Report) error {

@@ -119,16 +119,16 @@ func (h *Handler) routes() *http.ServeMux {
 		"GET /topics/{topic}/messages":   messagesPage,
 		"GET /topics/{topic}/produce":    producePage,
 		"POST /topics/{topic}/produce":   produce,
-		"GET /topics/{topic}/p/{p}":      partitionPage,
+		"GET /topics/{topic}/p/{p}":      readingEvents(partitionPage),
 		"GET /topics/{topic}/p/{p}/{at}": recordPage,
 		// Group IDs are arbitrary strings, such as "..", so they cannot be path segments.
 		"GET /groups":        groupsPage,
-		"GET /group":         groupPage,
+		"GET /group":         readingEvents(groupPage),
 		"GET /group/lag":     groupLag,
 		"GET /group/reset":   resetPage,
 		"POST /group/reset":  resetOffsets,
 		"POST /group/delete": deleteGroup,
-		"GET /events":        eventsPage,
+		"GET /events":        readingEvents(eventsPage),
 		"GET /transactions":  transactionsPage,
 		"GET /reassignments": reassignmentsPage,
 		"GET /users":         usersPage,
@@ -178,6 +178,18 @@ func (h *Handler) public(serve func(*request) error) http.Handler {
 			r.fail(err)
 		}
 	})
+}
+
+// readingEvents limits the pages that hold the whole event topic in memory, like scans.
+func readingEvents(page func(*request) error) func(*request) error {
+	return func(r *request) error {
+		release, err := r.h.scans.acquire(r.ctx)
+		if err != nil {
+			return err
+		}
+		defer release()
+		return page(r)
+	}
 }
 
 // semaphore limits concurrent work to its capacity.

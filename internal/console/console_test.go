@@ -10,6 +10,7 @@ import (
 	"net/http/cookiejar"
 	"net/url"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -220,6 +221,7 @@ func TestDestructiveActionsNeedConfirmation(t *testing.T) {
 	s.expect(200, "/group/delete?id=billing", form("confirm=billing"), "No groups")
 	s.expect(200, "/topics/orders/delete", form(""), "Delete topic?")
 	s.expect(400, "/topics/orders/delete", form("confirm=other"), "nothing was changed")
+	s.expect(400, "/topics/orders/delete", form("confirm=orders&id=earlier"), "was created again")
 	s.expect(200, "/topics/orders/delete", form("confirm=orders"), "The topic was deleted", "No topics")
 }
 
@@ -308,5 +310,22 @@ func BenchmarkPages(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+// BenchmarkUnusedConsole reports the live heap that a node's console adds before its first request.
+func BenchmarkUnusedConsole(b *testing.B) {
+	growth := func(enabled string) float64 {
+		var before, after runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&before)
+		start(b, "console.enable="+enabled)
+		runtime.GC()
+		runtime.ReadMemStats(&after)
+		return float64(after.HeapAlloc) - float64(before.HeapAlloc)
+	}
+	growth("false") // initializes what all nodes share
+	for b.Loop() {
+		b.ReportMetric((growth("true")-growth("false"))/1e6, "MB")
 	}
 }

@@ -56,8 +56,14 @@ func (l *loginLimiter) attempt(from netip.Addr, user string, now time.Time) (ref
 		l.start, l.counts = now, map[loginKey]int{}
 	}
 	counts := l.counts
-	if counts[all] >= maxFailuresPerAddress || counts[one] >= maxFailuresPerUser || len(counts) >= maxLoginCounters {
+	if counts[all] >= maxFailuresPerAddress || counts[one] >= maxFailuresPerUser {
 		return nil, false
+	}
+	for key := range counts { // forgetting an arbitrary counter is better than locking everybody out
+		if len(counts) < maxLoginCounters {
+			break
+		}
+		delete(counts, key)
 	}
 	counts[all]++
 	counts[one]++
@@ -208,25 +214,28 @@ func authenticated(serve func(*request) error) func(*request) error {
 			return r.redirectToLogin()
 		}
 		r.h.startSweeper()
-		for _, slots := range []semaphore{r.session.requests, r.h.requests} {
-			release, err := slots.acquire(r.ctx)
-			if err != nil {
-				return err
-			}
-			defer release()
+		releaseOwn, err := r.session.requests.acquire(r.ctx)
+		if err != nil {
+			return err
 		}
-		if r.Method == http.MethodPost {
+		defer releaseOwn()
+		if r.Method == http.MethodPost { // before the shared slot, which a stalled upload must not hold
 			if err := r.readForm(maxFormBytes); err != nil {
 				return err
 			}
 		}
+		releaseShared, err := r.h.requests.acquire(r.ctx)
+		if err != nil {
+			return err
+		}
+		defer releaseShared()
 		client, release, err := r.lease()
 		if err != nil {
 			return err
 		}
 		defer release()
 		r.client = client
-		if err = serve(r); err != nil && r.session.ended.Load() {
+		if err = serve(r); err != nil && r.session != nil && r.session.ended.Load() {
 			return r.redirectToLogin()
 		}
 		return err

@@ -48,7 +48,9 @@ type messageRow struct {
 type messagesView struct {
 	Topic topicHeader
 	messageQuery
-	Rows []messageRow
+	Incomplete bool     // a partition could not be read
+	postponed  []string // cursor entries of partitions that cannot be read in this step
+	Rows       []messageRow
 	// Next is the URL of the next step, or empty at the end. The browser requests it by itself if Automatic is set.
 	Next      string
 	Automatic bool
@@ -71,6 +73,7 @@ func messagesPage(r *request) error {
 		e := classify(err)
 		r.status, r.failure = e.status, e.text
 	}
+	view.Incomplete = len(r.problems) > 0
 	if r.fromScript() {
 		if view.Problems = r.problems; r.failure != "" {
 			view.Problems = []string{r.failure}
@@ -111,7 +114,7 @@ func (v *messagesView) scan(r *request) error {
 	}
 	earlier := func(name string) int64 { n, _ := strconv.ParseUint(r.param(name), 10, 60); return int64(n) }
 	v.Read, v.Found = earlier("read")+read, earlier("found")+int64(len(records))
-	var cursor []string
+	cursor := v.postponed
 	for i, rest := range s.Ranges {
 		edge := rest.From
 		if live {
@@ -126,7 +129,7 @@ func (v *messagesView) scan(r *request) error {
 	if len(cursor) > 0 || live {
 		v.Next = r.with("cursor", strings.Join(cursor, "."), "read", fmt.Sprint(v.Read), "found", fmt.Sprint(v.Found))
 		pageFull := v.Found/pageSize > earlier("found")/pageSize
-		v.Automatic = live || missing == nil && !pageFull && v.Read/maxSearched == earlier("read")/maxSearched
+		v.Automatic = live || len(r.problems) == 0 && !pageFull && v.Read/maxSearched == earlier("read")/maxSearched
 	}
 	return nil
 }
@@ -169,6 +172,9 @@ func (v *messagesView) ranges(r *request) (ranges []admin.ScanRange, err error) 
 		case one.From < 0 || one.To < 0:
 			if p.Leader < 0 {
 				r.incomplete(fmt.Errorf("partition %d has no leader and is not shown", p.Partition))
+			}
+			if v.Start != "live" && unfinished {
+				v.postponed = append(v.postponed, fmt.Sprint(p.Partition, "-", edge))
 			}
 			if v.Start != "live" || !unfinished {
 				continue

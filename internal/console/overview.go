@@ -3,6 +3,7 @@ package console
 import (
 	"cmp"
 	"context"
+	"net"
 	"slices"
 	"sync"
 
@@ -23,10 +24,20 @@ type diskRow struct {
 	Tone    string
 }
 
+// dialAdvertised dials an address as it is, except this node's own if a port mapping evidently leads to it.
+func (c Cluster) dialAdvertised(ctx context.Context, network, address string) (net.Conn, error) {
+	_, port, _ := net.SplitHostPort(address)
+	_, boundPort, _ := net.SplitHostPort(c.Bound)
+	if address == c.Advertised && port != boundPort {
+		address = c.Bound
+	}
+	return c.Dial(ctx, network, address)
+}
+
 func overviewPage(r *request) error {
 	r.live = true
 	// Doctor must see the advertised addresses as any client does, and tell a hung broker from an unreachable one.
-	direct, err := r.h.newClient(r.cluster, r.session, kgo.Dialer(r.cluster.Dial))
+	direct, err := r.h.newClient(r.cluster, r.session, kgo.Dialer(r.cluster.dialAdvertised))
 	if err != nil {
 		return err
 	}
@@ -49,6 +60,13 @@ func overviewPage(r *request) error {
 	checking.Wait()
 	if unlisted != nil && unchecked != nil {
 		return unlisted
+	}
+	for i := range view.Report.Findings {
+		if f := &view.Report.Findings[i]; f.Check == doctor.AddressUnreachable {
+			f.Severity = doctor.Warning
+			f.Evidence = append(f.Evidence, "this was tried from this node; behind NAT, clients may reach the address "+
+				"anyway, which `stele doctor` on their network shows")
+		}
 	}
 	view.Checked = unchecked == nil
 	r.incomplete(unchecked, cmp.Or(unlisted, err))

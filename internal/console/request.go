@@ -120,7 +120,8 @@ func (r *request) lease() (client *kgo.Client, release func(), err error) {
 			return nil, nil, err
 		}
 	}
-	return pooled.Client, func() { r.session.put(pooled) }, nil
+	s := r.session // render clears the field if the session ends
+	return pooled.Client, func() { s.put(pooled) }, nil
 }
 
 func (r *request) adm() *kadm.Client {

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"net/http/httptest"
 	"testing"
 	"time"
 )
@@ -28,5 +29,19 @@ func TestSessionsExpireAndAreBounded(t *testing.T) {
 	}
 	if table.sweep(now.Add(2 * sessionLifetime)); len(table.byToken) != 0 {
 		t.Errorf("%d expired sessions remain", len(table.byToken))
+	}
+}
+
+func TestAClientIsClosedIfItsSessionEndsDuringARequest(t *testing.T) {
+	r := &request{h: &Handler{}, cluster: Cluster{Bound: "127.0.0.1:1"}, session: newSession("ann", nil, time.Now()),
+		Request: httptest.NewRequest("GET", "/", nil), w: httptest.NewRecorder()}
+	client, release, err := r.lease()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.session.end()
+	err = r.render("error", "", "")
+	if release(); err != nil || client.Context().Err() == nil {
+		t.Errorf("the client is still open: %v", err)
 	}
 }

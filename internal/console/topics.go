@@ -263,8 +263,8 @@ func alterConfig(r *request) error {
 	if err := admin.AlterConfigs(r.ctx, r.adm(), target, changes, true); err != nil {
 		return r.again(configPage, err)
 	}
-	if strings.Contains(name, "retention") || strings.HasPrefix(name, "remote.") ||
-		name == "cleanup.policy" || name == "unclean.leader.election.enable" {
+	if strings.Contains(name, "retention") || strings.Contains(name, "compaction.lag") ||
+		strings.HasPrefix(name, "remote.") || name == "cleanup.policy" || name == "unclean.leader.election.enable" {
 		if ok, err := r.confirmed(confirmation{
 			Title: "Change " + name + "?", Button: "Change setting", Cancel: topicURL(topic) + "/config",
 			Text: fmt.Sprintf("This sets `%s` of topic `%s` %s. The change can delete records, and changing it back "+
@@ -354,7 +354,15 @@ func addPartitions(r *request) error {
 }
 
 func deleteTopic(r *request) error {
-	name := r.PathValue("topic")
+	t, err := r.topic("config")
+	if err != nil {
+		return err
+	}
+	name := t.Name
+	if id := r.field("id"); id != "" && id != t.ID.String() {
+		return invalid("topic %s was created again since you were asked; nothing was changed", name)
+	}
+	r.PostForm.Set("id", t.ID.String())
 	if ok, err := r.confirmed(confirmation{
 		Title: "Delete topic?", Button: "Delete topic", Cancel: topicURL(name) + "/config", Name: name,
 		Text: fmt.Sprintf("This deletes all records of `%s` and the offsets that groups have committed in it. It "+

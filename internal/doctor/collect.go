@@ -93,8 +93,10 @@ func collect(ctx context.Context, client *kgo.Client, o Options) (*snapshot, err
 	c.brokers = d.Probe(probing)
 	close(probed)
 	c.noteLimits()
-	if !o.gate() {
+	if !o.gate() || o.CanStop != nil {
 		all.Go(func() { c.readDisks(ctx) })
+	}
+	if !o.gate() {
 		all.Go(func() { c.readTransactions(ctx) })
 		c.groups, err = d.GroupLags(ctx)
 		c.skip("consumer groups", err)
@@ -205,7 +207,7 @@ func (c *collector) readDisks(ctx context.Context) {
 	var err error
 	c.dirs, err = c.direct.LogDirs(ctx)
 	c.skip("disks", err)
-	if c.direct.Bootstrap != nil {
+	if c.direct.Bootstrap != nil && !c.options.gate() {
 		c.tier, err = c.direct.Tier(ctx)
 		c.skip("uploads", err)
 	}

@@ -98,7 +98,8 @@ func (s *snapshot) checkRetention() (found []Finding) {
 		for i := range g.Partitions {
 			p := &g.Partitions[i]
 			at := Partition{p.Topic, p.Partition}
-			if p.CommittedOffset < p.LogStart {
+			// A client that has read everything may have committed the offset of the last transaction marker.
+			if p.CommittedOffset < p.LogStart && (p.CommittedOffset+1 < p.LogStart || p.LogStart < p.HighWatermark) {
 				expired.add(g.Group, at, func() string {
 					return fmt.Sprintf("%s (%s) has committed %d in %s, which starts at %d", g.Group, g.State,
 						p.CommittedOffset, at, p.LogStart)
@@ -124,7 +125,9 @@ func (s *snapshot) checkRetention() (found []Finding) {
 		r.Advice = "start or speed up the consumers, or delete groups that are no longer used; to gain time, extend " +
 			"the retention if the disks allow it"
 		for _, name := range slices.Sorted(maps.Keys(r.needed)) {
-			now := max(s.setting(topic, name), r.needed[name], 1)
+			// One record with a very old timestamp must not suggest keeping everything for years.
+			set := max(s.setting(topic, name), 1)
+			now := max(set, min(r.needed[name], max(saturate.Add(set, set), 24*time.Hour.Milliseconds())))
 			r.Evidence = slices.Insert(r.Evidence, 0, name+" is "+s.configs[topic][name])
 			r.Fix += fmt.Sprintf(" %s=%d", name, saturate.Add(now, saturate.Add(now, now)))
 		}

@@ -89,6 +89,13 @@ func TestRules(t *testing.T) {
 		"a stop while a hung broker is still in the ISR": {func(s *snapshot) {
 			s.brokers[2].Err, s.options.CanStop = context.DeadlineExceeded, new(int32(2))
 		}, UnsafeToStop, "60 partitions would fall below"},
+		"a stop while a broker without a controller is still in the ISR": {func(s *snapshot) {
+			s.brokers[2].Status.MetadataLagMs, s.options.CanStop = 6000, new(int32(2))
+		}, UnsafeToStop, "60 partitions would fall below"},
+		"a stop while another broker's disk is full": {func(s *snapshot) {
+			s.dirs = map[int32][]admin.LogDir{3: {{DiskSpace: &wire.DiskSpace{Level: levelReserve}}}}
+			s.options.CanStop = new(int32(2))
+		}, UnsafeToStop, "60 partitions would fall below"},
 		"a stop of an unknown node": {
 			func(s *snapshot) { s.options.CanStop = new(int32(9)) }, UnsafeToStop, "neither a broker nor a voter",
 		},

@@ -156,7 +156,7 @@ func (s *snapshot) checkStop(node int32) (found []Finding) {
 		}
 		others := 0
 		for _, id := range p.isr {
-			if id != node && !s.failed(id) { // the ISR shrinks some time after a failure
+			if id != node && s.canTakeOver(id) { // the ISR shrinks some time after a failure
 				others++
 			}
 		}
@@ -179,6 +179,12 @@ func (s *snapshot) checkStop(node int32) (found []Finding) {
 	return found
 }
 
+// canTakeOver reports whether a broker in an ISR can still be elected and accept writes.
+func (s *snapshot) canTakeOver(id int32) bool {
+	return !s.failed(id) && !isolated(s.broker(id).Status) &&
+		!slices.ContainsFunc(s.dirs[id], func(dir admin.LogDir) bool { return level(dir) == levelReserve })
+}
+
 func (s *snapshot) checkInternalTopics() (found []Finding) {
 	replicas := map[string]int{}
 	for _, p := range s.partitions {
@@ -196,6 +202,7 @@ func (s *snapshot) checkInternalTopics() (found []Finding) {
 				Evidence: []string{map[string]string{
 					kafka.GroupTopic:       "consumer groups stop while one of its partitions is unavailable",
 					kafka.TransactionTopic: "transactions stop while one of its partitions is unavailable",
+					kafka.ShareTopic:       "share groups stop while one of its partitions is unavailable",
 					kafka.EventTopic:       "past events cannot be read while it is unavailable",
 				}[topic]},
 			})

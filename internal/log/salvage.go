@@ -319,7 +319,8 @@ func (s *salvage) intact(b record.Batch) {
 
 // endedBefore reports whether b, a batch of the same producer, provably belongs to a later transaction than d.
 func (s *salvage) endedBefore(d doubt, b record.Batch) bool {
-	if b.ProducerEpoch() > d.state.Epoch && !b.IsControl() {
+	// A transaction's own marker may have the next producer epoch (KIP-890).
+	if newer := int(b.ProducerEpoch()) - int(d.state.Epoch); newer > 1 || newer == 1 && !b.IsControl() {
 		return true
 	}
 	if d.hole.To > s.snapshotAt {
@@ -401,7 +402,7 @@ func (s *salvage) settle(d doubt) {
 		h.markers[offset], d.hole = endMarker(&d.state, commit), h
 		s.closeTransaction(d.state)
 		if commit {
-			d.note("was committed, and its marker is restored")
+			d.note("is not in an index of aborted transactions, so its commit marker is restored")
 		} else {
 			d.note("lost its marker and is aborted; it may have been committed")
 		}

@@ -113,6 +113,11 @@ func TestSalvageKeepsTheEndOffsetAndLeavesUnflushedDataToRecovery(t *testing.T) 
 	t.Parallel()
 	x := newReplica(t, 0).crash(vfs.LoseNothing, 0)
 	x.flip(12, 4*replicaBatch-1, 1)
+	o := x.options()
+	o.RecoveryPoint, o.LastCopy = 24, true
+	if _, err := Open(o); !errors.Is(err, ErrDamagedFlushed) {
+		t.Fatalf("recovery would assign the offsets again: %v", err)
+	}
 	if losses := x.salvage(21, true); len(losses) > 0 {
 		t.Errorf("above the recovery point: %v", losses)
 	}

@@ -117,5 +117,9 @@ func (n *Node) consoleListener() (l config.Listener, mechanisms []string, err er
 			err = fmt.Errorf("listener %s accepts only Kerberos, which the console does not support%s", l.Name, advice)
 		}
 	}
-	return listeners[0], nil, err
+	// Other listeners may advertise addresses that only clients outside a container network can reach.
+	at := slices.IndexFunc(listeners, func(l config.Listener) bool {
+		return l.Name == n.config.InterBrokerListener() && n.secured(l.Name) == nil
+	})
+	return listeners[max(at, 0)], nil, err
 }

@@ -70,15 +70,8 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	}
 	return log.Verdict{
 		Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: m.checkTier(img, tp.Topic),
-		LastCopy: m.hasLastCopy(state),
+		LastCopy: true, // until findLeadersOfDamaged shows otherwise
 	}
-}
-
-// hasLastCopy reports whether no other broker is known to have all committed records of a partition.
-func (m *Manager) hasLastCopy(state *metadata.Partition) bool {
-	return !slices.ContainsFunc(slices.Concat(state.ISR, state.ELR, state.LastKnownELR), func(id int32) bool {
-		return id != m.o.BrokerID
-	})
 }
 
 // Apply creates, deletes and reconfigures logs and changes roles to match img. delta is the change since the last
@@ -314,7 +307,7 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	// No log can exist yet if the replica has no directory assignment or the partition has never changed.
 	isNew := assigned == kafka.DirUnassigned || state.PartitionEpoch == 0
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
-	place.LastCopy = m.hasLastCopy(state)
+	place.LastCopy = m.mayBeLastCopy(tp, state)
 	l, err := place.Create(tp, t.ID, c.Log, isNew)
 	if err != nil {
 		return err
@@ -380,7 +373,8 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 		}
 		return
 	}
-	if errors.Is(before, ErrTiered) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
+	if (errors.Is(before, ErrTiered) || errors.Is(before, log.ErrDamagedFlushed)) &&
+		directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
 		return // reported already
 	}
 	m.o.Logger.Error("failed to open replica", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
@@ -392,16 +386,9 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 	m.reportLost(a.topic.ID, a.state.ID)
 }
 
-// retryUnopened retries the partitions that failed to open because the disk was full.
+// retryUnopened retries the partitions that failed to open for a reason that may have passed.
 func (m *Manager) retryUnopened() {
-	m.mu.RLock()
-	var wait []kafka.TopicPartition
-	for tp, err := range m.unopened {
-		if log.IsFull(err) {
-			wait = append(wait, tp)
-		}
-	}
-	m.mu.RUnlock()
+	wait := m.unopenedWith(func(err error) bool { return log.IsFull(err) || err == errReplaceable })
 	if len(wait) == 0 {
 		return
 	}

@@ -45,6 +45,7 @@ func (s *scrubber) repair(ctx context.Context) {
 	states := map[*Partition]*repairState{}
 	before := s.snapshot().Damaged // found by the previous process
 	for sleep(ctx, scrubPoll) {
+		s.m.findLeadersOfDamaged(ctx)
 		var damaged []scrubPosition
 		next := map[*Partition]*repairState{}
 		for _, p := range s.m.partitions() {

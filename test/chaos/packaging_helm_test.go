@@ -224,7 +224,9 @@ func testChart(t *testing.T, i *image) {
 		{"install", "stele-balanced", "externalAccess.type=LoadBalancer,externalAccess.allowInsecure=true," +
 			"externalAccess.host=kafka-\\{id\\}.example.com,externalAccess.annotations.name=kafka-\\{id\\},replicas=5", ""},
 		{"install", "one", "replicas=1,controllers=1", ""},
-		{"upgrade", "stele", "replicas=5,controllers=5", "controllers cannot change"},
+		{"upgrade", "one", "replicas=2,controllers=1", "a pod is not ready"}, // no kubelet reports them
+		{"upgrade", "one", "replicas=2,controllers=1,upgradeWhileUnready=true", ""},
+		{"upgrade", "one", "replicas=3,controllers=3,upgradeWhileUnready=true", "controllers cannot change"},
 		{"install", "open", "externalAccess.type=NodePort,externalAccess.host=h", "needs tls.secretName"},
 		{"install", "typo", "replica=5", "'replica' not allowed"},
 		{"install", "fixed", "settings.listeners=x", "the chart sets listeners"},

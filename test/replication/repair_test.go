@@ -175,3 +175,34 @@ func TestTheLastCopySurvivesACrashAndCanBeSalvaged(t *testing.T) {
 		}
 	}
 }
+
+// After a full outage the metadata still names the other replica as the leader, although it may never return.
+func TestADamagedReplicaIsTruncatedOnlyWhenAnotherOneLeads(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "log.scrub.bytes.per.second=0")
+	c.create("t", []int32{2, 3})
+	c.led("t", 2, 2, 3)
+	for i := range 3 {
+		c.mustProduce(2, "t", -1, "v", 5*i, 5)
+	}
+	want, leader, follower := c.equal("t", 15, 2, 3), c.brokers[2], c.brokers[3]
+	follower.stop() // flushes the log
+	follower.start()
+	c.led("t", 2, 2, 3)
+	leader.pause()
+	follower.Kill()
+	damaged := follower.flip("t", 0, record.HeaderSize+6)
+	follower.start()
+	c.until("the partition has no leader", func() (bool, string) {
+		s, err := c.describe(1, "t")
+		return err == nil && s.leader < 0, fmt.Sprint(s, err)
+	})
+	if kept, err := os.ReadFile(follower.segment("t", 0)); !bytes.Equal(kept, damaged) {
+		t.Fatalf("the only available copy was changed: %v", err)
+	}
+	leader.resume()
+	c.led("t", 2, 2, 3)
+	if got := c.equal("t", 15, 2, 3); !bytes.Equal(got, want) {
+		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))
+	}
+}

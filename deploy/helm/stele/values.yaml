@@ -13,6 +13,8 @@ controllers: 3
 # Default: NAMESPACE-RELEASE. This cannot change after the installation.
 clusterId: ""
 clusterDomain: cluster.local
+# An upgrade restarts pods even if another is down, which can stop the quorum. Set this for an upgrade that repairs them.
+upgradeWhileUnready: false
 
 # Further settings by their Kafka names. They override the chart's defaults.
 settings: {}

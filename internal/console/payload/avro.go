@@ -10,8 +10,9 @@ import (
 const (
 	// maxAvroExpansion limits the worst-case size of a decoded record, in bytes.
 	maxAvroExpansion = 32 << 20
-	// avroValueCost is the assumed size of one decoded value.
-	avroValueCost = 16
+	// avroValueCost is the assumed size of one decoded value, and avroRecordCost that of the map for a record.
+	avroValueCost  = 16
+	avroRecordCost = 256
 	// avroEmptyItems is the library's limit on the items of an array that take no input.
 	avroEmptyItems = 4096
 )
@@ -27,7 +28,8 @@ func compileAvro(sources []source) (toJSON func([]byte) ([]byte, error), err err
 	e := avroExpansion{named: map[string]avroCost{}}
 	e.cost(compiled.Root(), "")
 	return func(data []byte) ([]byte, error) {
-		if e.perByte*float64(len(data)+1) > maxAvroExpansion {
+		// Data may end before the input that a value's size presumes, so the largest value is counted once in full.
+		if e.largest+e.perByte*float64(len(data)+1) > maxAvroExpansion {
 			return nil, errors.New("with this schema, the record could expand beyond the console's memory limit")
 		}
 		var value any
@@ -45,6 +47,7 @@ func compileAvro(sources []source) (toJSON func([]byte) ([]byte, error), err err
 type avroExpansion struct {
 	named   map[string]avroCost // by full name
 	perByte float64
+	largest float64 // output
 }
 
 // avroCost is the output and the least input of a value, without the contents of its arrays, maps and unions.
@@ -68,13 +71,13 @@ func (e *avroExpansion) cost(n *avro.SchemaNode, namespace string) avroCost {
 	case n.Type == "null":
 		c.input = 0
 	case n.Type == "fixed":
-		c.input = float64(n.Size)
+		c.input = min(1, float64(n.Size)) // a large one must not excuse the fields that are decoded before it
 	case n.Type == "enum":
 		for _, symbol := range n.Symbols {
 			c.output = max(c.output, float64(len(symbol)))
 		}
 	case named:
-		c.input = 0
+		c = avroCost{avroRecordCost, 0}
 		for i := range n.Fields {
 			field := e.cost(&n.Fields[i].Type, namespace)
 			c.output, c.input = c.output+field.output+float64(len(n.Fields[i].Name)), c.input+field.input
@@ -101,6 +104,6 @@ func (e *avroExpansion) cost(n *avro.SchemaNode, namespace string) avroCost {
 	if named {
 		e.named[qualified(n.Name)] = c
 	}
-	e.perByte = max(e.perByte, c.output/max(1, c.input))
+	e.perByte, e.largest = max(e.perByte, c.output/max(1, c.input)), max(e.largest, c.output)
 	return c
 }

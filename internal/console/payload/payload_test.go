@@ -11,7 +11,15 @@ import (
 
 func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 	laughs := `{"type":"record","name":"R0","fields":[{"name":"a","type":"null"}]}`
+	padded := "" // each field is within the limit, and the size of the last one is never read
 	for i := 1; i < 30; i++ {
+		if i == 15 {
+			padded = `{"type":"record","name":"P","fields":[{"name":"a","type":` + laughs + `},`
+			for field := range 50 {
+				padded += fmt.Sprintf(`{"name":"a%d","type":"R14"},`, field)
+			}
+			padded += `{"name":"b","type":{"type":"fixed","name":"F","size":100000}}]}`
+		}
 		laughs = fmt.Sprintf(`{"type":"record","name":"R%d","fields":[{"name":"a","type":%s},{"name":"b","type":"R%d"}]}`,
 			i, laughs, i-1)
 	}
@@ -26,6 +34,7 @@ func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 		"/schemas/ids/2": {"schemaType": "PROTOBUF", "schema": `syntax = "proto3"; import "google/protobuf/any.proto";
 			message A { A a = 1; google.protobuf.Any any = 2; } message B { string s = 1; }`},
 		"/schemas/ids/3": {"schema": laughs},
+		"/schemas/ids/5": {"schema": padded},
 		"/schemas/ids/4": {"schemaType": "JSON", "schema": "{}"},
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -51,6 +60,7 @@ func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 		header + "\x02\x00" + deep:                   "recursion depth",
 		header + "\x02\x02\x7e":                      "index is not in the schema",
 		header + "\x03":                              "could expand",
+		header + "\x05":                              "could expand",
 		header + "\x04{ }":                           "JSON {}",
 		header + "\x09":                              "not decoded with schema 9",
 		"a\u202eb":                                   `text a\u202eb`,

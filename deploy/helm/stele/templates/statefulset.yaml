@@ -1,5 +1,10 @@
 {{- $name := include "stele.name" . }}
 {{- $v := .Values }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and (not $v.upgradeWhileUnready) (lt (int (dig "status" "readyReplicas" 0 .)) (int .spec.replicas)) }}
+{{- fail "a pod is not ready, and an upgrade could stop a second one; wait for it, or set upgradeWhileUnready" }}
+{{- end }}
+{{- end }}
 
 {{- define "stele.container" }}
 {{- $v := .Values -}}
