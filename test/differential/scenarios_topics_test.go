@@ -412,7 +412,7 @@ func configsPlay(l *lane) {
 		{"consumer.heartbeat.interval.ms", "6000"}, {"no.such", "1"}, {"share.auto.offset.reset", "earliest"},
 	} {
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
-		req.ValidateOnly = s[0] == "share.auto.offset.reset" // Stele rejects it; the stored settings must stay equal
+		req.ValidateOnly = s[0] == "share.auto.offset.reset" // the stored settings stay as they are
 		addAlter(req, kmsg.ConfigResourceType(32), group, 0, s[0], ptr(s[1]))
 		l.do(l.version(44), req)
 	}
