@@ -11,13 +11,15 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConfigTarget selects a config resource: Topic if it is set, else the cluster-wide default if AllBrokers is set, else
-// Broker.
+// ConfigTarget selects a config resource: Topic or Group if one is set, else the cluster-wide default if AllBrokers is
+// set, else Broker.
 type ConfigTarget struct {
 	Topic      string
+	Group      string
 	Broker     int32
 	AllBrokers bool
 }
@@ -27,6 +29,8 @@ func (t *ConfigTarget) String() string {
 	switch {
 	case t.Topic != "":
 		return "topic " + t.Topic
+	case t.Group != "":
+		return "group " + t.Group
 	case t.AllBrokers:
 		return "all brokers"
 	}
@@ -38,6 +42,8 @@ func (t *ConfigTarget) Command() string {
 	switch {
 	case t.Topic != "":
 		return "stele config get --topic " + t.Topic
+	case t.Group != "":
+		return "stele config get --group " + t.Group
 	case t.AllBrokers:
 		return "stele config get --all-brokers"
 	}
@@ -62,12 +68,15 @@ func (t *ConfigTarget) brokers() []int32 {
 }
 
 // DescribeConfigs returns the target's settings, sorted by name.
-func DescribeConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget) ([]kadm.Config, error) {
+func DescribeConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget) ([]kadm.Config, error) {
 	var resources kadm.ResourceConfigs
 	var err error
-	if target.Topic != "" {
+	switch adm := kadm.NewClient(client); {
+	case target.Topic != "":
 		resources, err = adm.DescribeTopicConfigs(ctx, target.Topic)
-	} else {
+	case target.Group != "":
+		resources, err = describeGroupConfigs(ctx, client, target.Group)
+	default:
 		resources, err = adm.DescribeBrokerConfigs(ctx, target.brokers()...)
 	}
 	if err != nil {
@@ -86,11 +95,11 @@ func DescribeConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget)
 
 // CheckRemovals returns an error if a name is not a setting of the target, because brokers silently accept such a
 // deletion. The cluster-wide default is not checked: DescribeConfigs lists only the values that are set.
-func CheckRemovals(ctx context.Context, adm *kadm.Client, target ConfigTarget, names []string) error {
+func CheckRemovals(ctx context.Context, client *kgo.Client, target ConfigTarget, names []string) error {
 	if len(names) == 0 || target.AllBrokers {
 		return nil
 	}
-	entries, err := DescribeConfigs(ctx, adm, target)
+	entries, err := DescribeConfigs(ctx, client, target)
 	if err != nil {
 		return err
 	}
@@ -104,11 +113,11 @@ func CheckRemovals(ctx context.Context, adm *kadm.Client, target ConfigTarget, n
 }
 
 // awaitConfigs waits up to a second until a broker reports the changes, so that the caller can read its own write.
-func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig) {
+func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	for {
-		entries, err := DescribeConfigs(ctx, adm, target)
+		entries, err := DescribeConfigs(ctx, client, target)
 		shown := map[string]kadm.Config{}
 		for _, entry := range entries {
 			shown[entry.Key] = entry
@@ -116,6 +125,7 @@ func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, ch
 		pending := slices.ContainsFunc(changes, func(c kadm.AlterConfig) bool {
 			entry, ok := shown[c.Name]
 			dynamic := ok && (entry.Source == kmsg.ConfigSourceDynamicTopicConfig ||
+				entry.Source == kmsg.ConfigSourceGroupConfig ||
 				entry.Source == kmsg.ConfigSourceDynamicBrokerConfig ||
 				entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
 			return dynamic != (c.Op == kadm.SetConfig) || dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value
@@ -134,11 +144,13 @@ func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, ch
 // AlterConfigs applies incremental changes (KIP-339) and waits briefly until they are visible. With dryRun it only
 // validates them.
 func AlterConfigs(
-	ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
+	ctx context.Context, client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
 ) error {
 	var results kadm.AlterConfigsResponses
 	var err error
-	switch {
+	switch adm := kadm.NewClient(client); {
+	case target.Group != "":
+		results, err = alterGroupConfigs(ctx, client, target.Group, changes, dryRun)
 	case target.Topic != "" && dryRun:
 		results, err = adm.ValidateAlterTopicConfigs(ctx, changes, target.Topic)
 	case target.Topic != "":
@@ -158,7 +170,53 @@ func AlterConfigs(
 		}
 	}
 	if !dryRun {
-		awaitConfigs(ctx, adm, target, changes)
+		awaitConfigs(ctx, client, target, changes)
 	}
 	return nil
+}
+
+// describeGroupConfigs and alterGroupConfigs are the counterparts of kadm's methods for topics.
+func describeGroupConfigs(ctx context.Context, client *kgo.Client, group string) (kadm.ResourceConfigs, error) {
+	resp, err := requestBootstrap(ctx, client, &kmsg.DescribeConfigsRequest{
+		Resources: []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group},
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	var resources kadm.ResourceConfigs
+	for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
+		resource := kadm.ResourceConfig{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: stringOrEmpty(r.ErrorMessage)}
+		for _, c := range r.Configs {
+			resource.Configs = append(resource.Configs,
+				kadm.Config{Key: c.Name, Value: c.Value, Sensitive: c.IsSensitive, Source: c.Source})
+		}
+		resources = append(resources, resource)
+	}
+	return resources, nil
+}
+
+func alterGroupConfigs(
+	ctx context.Context, client *kgo.Client, group string, changes []kadm.AlterConfig, dryRun bool,
+) (results kadm.AlterConfigsResponses, err error) {
+	resource := kmsg.IncrementalAlterConfigsRequestResource{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
+	}
+	for _, c := range changes {
+		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			Name: c.Name, Op: kmsg.IncrementalAlterConfigOp(c.Op), Value: c.Value,
+		})
+	}
+	resp, err := requestBootstrap(ctx, client, &kmsg.IncrementalAlterConfigsRequest{
+		Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}, ValidateOnly: dryRun,
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range resp.(*kmsg.IncrementalAlterConfigsResponse).Resources {
+		results = append(results,
+			kadm.AlterConfigsResponse{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: stringOrEmpty(r.ErrorMessage)})
+	}
+	return results, nil
 }

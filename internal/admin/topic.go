@@ -255,8 +255,8 @@ func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 }
 
 // AlterTopicConfigs applies incremental changes to a topic and waits briefly until they are visible.
-func AlterTopicConfigs(ctx context.Context, adm *kadm.Client, topic string, changes []kadm.AlterConfig) error {
-	results, err := adm.AlterTopicConfigs(ctx, changes, topic)
+func AlterTopicConfigs(ctx context.Context, client *kgo.Client, topic string, changes []kadm.AlterConfig) error {
+	results, err := kadm.NewClient(client).AlterTopicConfigs(ctx, changes, topic)
 	if err != nil {
 		return WrapError("alter topic "+topic, err)
 	}
@@ -265,7 +265,7 @@ func AlterTopicConfigs(ctx context.Context, adm *kadm.Client, topic string, chan
 			return WrapError("alter topic "+topic, result.Err, result.ErrMessage)
 		}
 	}
-	awaitConfigs(ctx, adm, ConfigTarget{Topic: topic}, changes)
+	awaitConfigs(ctx, client, ConfigTarget{Topic: topic}, changes)
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -15,19 +16,20 @@ import (
 
 func configTargetFlags(t *admin.ConfigTarget, cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&t.Topic, "topic", "t", "", "the configuration of this topic")
+	cmd.Flags().StringVarP(&t.Group, "group", "g", "", "the configuration of this group")
 	cmd.Flags().Int32Var(&t.Broker, "broker", -1, "the configuration of this broker")
 	cmd.Flags().BoolVar(&t.AllBrokers, "all-brokers", false, "the cluster-wide default of all brokers")
 }
 
 func checkConfigTarget(t admin.ConfigTarget, cmd *cobra.Command) error {
 	chosen := 0
-	for _, set := range []bool{t.Topic != "", cmd.Flags().Changed("broker"), t.AllBrokers} {
+	for _, set := range []bool{t.Topic != "", t.Group != "", cmd.Flags().Changed("broker"), t.AllBrokers} {
 		if set {
 			chosen++
 		}
 	}
 	if chosen != 1 {
-		return usagef("%s: name one of --topic, --broker, --all-brokers", shortPath(cmd))
+		return usagef("%s: name one of --topic, --group, --broker, --all-brokers", shortPath(cmd))
 	}
 	return nil
 }
@@ -35,7 +37,7 @@ func checkConfigTarget(t admin.ConfigTarget, cmd *cobra.Command) error {
 func newConfig(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "config",
-		Short: "Show and change the configuration of topics and brokers",
+		Short: "Show and change the configuration of topics, groups and brokers",
 		Example: `  stele config get --topic orders
   stele config set --topic orders retention.ms=3600000`,
 		Args: cobra.NoArgs,
@@ -58,8 +60,8 @@ func newConfigGet(e *env) *cobra.Command {
 			if err := checkConfigTarget(target, cmd); err != nil {
 				return err
 			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				entries, err := admin.DescribeConfigs(ctx, adm, target)
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				entries, err := admin.DescribeConfigs(ctx, client, target)
 				if err != nil {
 					return err
 				}
@@ -109,6 +111,7 @@ func newConfigSet(e *env) *cobra.Command {
 		Short: "Change settings, or reset them to their defaults",
 		Example: `  stele config set --topic orders retention.ms=3600000 flush.messages=1
   stele config set --topic orders --delete retention.ms
+  stele config set --group workers share.auto.offset.reset=earliest
   stele config set --all-brokers log.retention.ms=86400000`,
 		RunE: func(cmd *cobra.Command, settings []string) error {
 			if err := checkConfigTarget(target, cmd); err != nil {
@@ -124,11 +127,11 @@ func newConfigSet(e *env) *cobra.Command {
 			if err := confirmInternalChange(target.Topic, false, changes, force || dryRun); err != nil {
 				return err
 			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				if err := admin.CheckRemovals(ctx, adm, target, removals); err != nil {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if err := admin.CheckRemovals(ctx, client, target, removals); err != nil {
 					return err
 				}
-				return e.setConfigs(ctx, adm, target, changes, dryRun)
+				return e.setConfigs(ctx, client, target, changes, dryRun)
 			})
 		},
 	}
@@ -140,9 +143,9 @@ func newConfigSet(e *env) *cobra.Command {
 }
 
 func (e *env) setConfigs(
-	ctx context.Context, adm *kadm.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
+	ctx context.Context, client *kgo.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
 ) error {
-	if err := admin.AlterConfigs(ctx, adm, target, changes, dryRun); err != nil {
+	if err := admin.AlterConfigs(ctx, client, target, changes, dryRun); err != nil {
 		return err
 	}
 	for _, change := range changes {

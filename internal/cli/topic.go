@@ -285,13 +285,14 @@ func newTopicAlter(e *env) *cobra.Command {
 			if err := confirmInternalChange(topic, partitions > 0, changes, force); err != nil {
 				return err
 			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				if len(changes) > 0 {
-					if err := admin.AlterTopicConfigs(ctx, adm, topic, changes); err != nil {
+					if err := admin.AlterTopicConfigs(ctx, client, topic, changes); err != nil {
 						return err
 					}
 				}
 				if partitions > 0 {
+					adm := kadm.NewClient(client)
 					results, err := adm.UpdatePartitions(ctx, partitions, topic)
 					if err != nil {
 						return admin.WrapError("alter topic "+topic, err)

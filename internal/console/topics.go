@@ -229,7 +229,7 @@ func configPage(r *request) error {
 	if err != nil {
 		return err
 	}
-	entries, err := admin.DescribeConfigs(r.ctx, r.adm(), admin.ConfigTarget{Topic: t.Name})
+	entries, err := admin.DescribeConfigs(r.ctx, r.client, admin.ConfigTarget{Topic: t.Name})
 	r.incomplete(err)
 	var overridden, inherited []configRow
 	for _, e := range entries {
@@ -260,7 +260,7 @@ func alterConfig(r *request) error {
 		change, effect = kadm.AlterConfig{Op: kadm.DeleteConfig, Name: name}, "to the broker's default"
 	}
 	target, changes := admin.ConfigTarget{Topic: topic}, []kadm.AlterConfig{change}
-	if err := admin.AlterConfigs(r.ctx, r.adm(), target, changes, true); err != nil {
+	if err := admin.AlterConfigs(r.ctx, r.client, target, changes, true); err != nil {
 		return r.again(configPage, err)
 	}
 	if strings.Contains(name, "retention") || strings.Contains(name, "compaction.lag") ||
@@ -273,7 +273,7 @@ func alterConfig(r *request) error {
 			return err
 		}
 	}
-	if err := admin.AlterConfigs(r.ctx, r.adm(), target, changes, false); err != nil {
+	if err := admin.AlterConfigs(r.ctx, r.client, target, changes, false); err != nil {
 		return r.again(configPage, err)
 	}
 	return r.redirect(topicURL(topic) + "/config?done=configured")
