@@ -174,3 +174,14 @@ func TestAbandonedAcquisitionIsNotADeliveryAttempt(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// Kafka does not store acquisitions, so the state that it leaves has holes.
+func TestOffsetsBetweenStoredRangesAreDelivered(t *testing.T) {
+	t.Parallel()
+	p := NewPartition(&State{Ranges: []Range{{2, 3, Acknowledged, 1}, {6, 7, Archived, 1}}}, modelLimits)
+	from, _ := p.Next(10)
+	got := fmt.Sprint(p.Acquire(time.Unix(1, 0), Claim{Member: "a", MaxRecords: 10}, from, []LogBatch{{Last: 8}}))
+	if got != "[{0 1 acquired 1} {4 5 acquired 1} {8 8 acquired 1}]" {
+		t.Error(got)
+	}
+}

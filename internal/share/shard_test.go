@@ -40,7 +40,7 @@ func (f *fixture) load(from int64) {
 			f.t.Fatal(err)
 		}
 	}
-	f.Shard = NewShard(Config{UpdatesPerSnapshot: 3, ColdSnapshotInterval: time.Minute, PruneInterval: time.Minute})
+	f.Shard = NewShard(Config{UpdatesPerSnapshot: 3, ColdSnapshotInterval: time.Minute, PruneInterval: time.Second})
 	f.SetImage(b.Apply(0, 0))
 	for offset := from; offset < int64(len(f.log)); offset++ {
 		f.Replay(offset, -1, f.log[offset])
