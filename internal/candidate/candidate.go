@@ -21,7 +21,7 @@ const (
 	CannotReport State = 4 // its broker is running but sends no reports, like Apache Kafka's
 )
 
-// Log describes one replica. The epoch and the offsets are meaningful only in state HasLog.
+// Log describes one replica. The epoch and the offsets are meaningful only in state HasLog, or if it is Damaged.
 type Log struct {
 	Broker int32
 	State  State
@@ -48,6 +48,16 @@ const MaxReports = 1000
 
 // Unknown reports whether the replica may have records that no report shows.
 func (l Log) Unknown() bool { return l.State != HasLog && l.State != NoLog }
+
+// Damaged reports whether the log is unreadable, but its last epoch and end offset are known.
+func (l Log) Damaged() bool { return l.State == Unreadable && l.EndOffset > 0 }
+
+// Awaited reports whether an election of best must wait for l, because l may have committed records that best lacks.
+func (l Log) Awaited(best Log) bool {
+	covered := l.Damaged() && best.Required && best.State == HasLog && min(l.LastEpoch, best.LastEpoch) >= 0 &&
+		(best.LastEpoch > l.LastEpoch || best.LastEpoch == l.LastEpoch && best.EndOffset >= l.EndOffset)
+	return l.Required && l.Unknown() && !covered
+}
 
 // MostComplete returns the log to elect; ok is false if no replica has reported one. Of equal logs it returns the
 // first. lost is true if a high watermark proves that all required logs lack committed records.

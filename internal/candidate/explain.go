@@ -37,7 +37,8 @@ var stateTexts = map[State]struct{ name, summary string }{
 // Explain returns the status of a leaderless partition with these replicas. partition is a name such as orders-3.
 func Explain(partition string, logs []Log) Status {
 	s := Status{WaitingFor: []int32{}}
-	var wiped []int32
+	var wiped, damaged []int32
+	best, lost, found := MostComplete(logs)
 	for _, l := range logs {
 		text := stateTexts[l.State]
 		r := Replica{Broker: l.Broker, State: text.name, LastEpoch: -1, EndOffset: -1, Summary: text.summary}
@@ -48,15 +49,19 @@ func Explain(partition string, logs []Log) Status {
 			} else if l.EndOffset > 0 {
 				r.Summary = fmt.Sprint("has end offset ", l.EndOffset)
 			}
+		} else if l.Damaged() {
+			r.LastEpoch, r.EndOffset = l.LastEpoch, l.EndOffset
+			r.Summary = fmt.Sprintf("has a damaged log with end offset %d in leader epoch %d", l.EndOffset, l.LastEpoch)
 		}
 		s.Replicas = append(s.Replicas, r)
-		if l.Required && l.Unknown() {
-			s.WaitingFor = append(s.WaitingFor, l.Broker)
+		if l.Awaited(best) {
+			if s.WaitingFor = append(s.WaitingFor, l.Broker); l.Damaged() {
+				damaged = append(damaged, l.Broker)
+			}
 		} else if l.Required && l.State == NoLog {
 			wiped = append(wiped, l.Broker)
 		}
 	}
-	best, lost, found := MostComplete(logs)
 	complete := slices.ContainsFunc(logs, func(l Log) bool { return l.Required && l.State == HasLog })
 	if len(s.WaitingFor) == 0 && complete {
 		s.WaitingFor = append(s.WaitingFor, best.Broker) // it is still fenced
@@ -74,6 +79,10 @@ func Explain(partition string, logs []Log) Status {
 	s.Advice = "No replica is known to have been in sync."
 	if len(s.WaitingFor) > 0 {
 		s.Advice = fmt.Sprintf("Start %s with the original log directories.", brokers(s.WaitingFor))
+	}
+	if len(damaged) > 0 {
+		s.Advice = fmt.Sprintf("Stop %s, restore the damaged segment or run `stele log salvage`, and start it again.",
+			brokers(damaged))
 	}
 	command := "`stele partition elect --unclean " + partition + "`"
 	switch {

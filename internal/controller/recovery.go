@@ -157,8 +157,8 @@ func (b *partitionChange) chooseLastKnown(logs []candidate.Log) (leader int32, c
 	}
 	best, lost, _ := candidate.MostComplete(logs)
 	switch {
-	case required[candidate.NotReported], required[candidate.Unreadable],
-		required[candidate.CannotReport] && len(b.targetELR) > 0:
+	case required[candidate.NotReported], required[candidate.CannotReport] && len(b.targetELR) > 0,
+		slices.ContainsFunc(logs, func(l candidate.Log) bool { return l.State == candidate.Unreadable && l.Awaited(best) }):
 		return metadata.NoLeader, true
 	case !required[candidate.HasLog]:
 		return kafkaBroker, false

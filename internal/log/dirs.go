@@ -515,7 +515,7 @@ func (p *Place) create(
 	if l, ok := d.Log(tp.Topic, tp.Partition); ok {
 		return l, false, l.Err()
 	}
-	if off := d.Offline(); len(off) > 0 && !isNew {
+	if off := d.Offline(); len(off) > 0 && !isNew && !p.holds(tp) {
 		return nil, false, &StorageError{Dir: off[0], Op: "create " + tp.String(),
 			Err:     errors.New("the partition may exist in this offline directory"),
 			Offline: true}
@@ -552,6 +552,15 @@ func (p *Place) create(
 		return other, false, other.Err()
 	}
 	return l, true, nil
+}
+
+// holds reports whether the chosen log directory has a directory of tp.
+func (p *Place) holds(tp kafka.TopicPartition) bool {
+	if p.ld == nil {
+		return false
+	}
+	_, err := p.d.o.FS.Stat(filepath.Join(p.ld.path, tp.String()))
+	return err == nil
 }
 
 // reportOpen takes ld offline if err is a disk failure other than a full disk, and returns the error.

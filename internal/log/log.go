@@ -71,8 +71,8 @@ type Options struct {
 	identified bool
 	// Clean is set after a clean shutdown, and skips recovery.
 	Clean bool
-	// LastCopy is set unless another replica is known to lead. Open then fails with ErrDamagedFlushed rather than
-	// truncate at damage in flushed data.
+	// LastCopy is set unless another replica is known to lead. Open then fails with *DamagedFlushedError rather
+	// than truncate at damage in flushed data.
 	LastCopy bool
 
 	Now    func() time.Time // nil: time.Now

@@ -3,37 +3,105 @@ package log
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"math"
+
+	"github.com/stelelog/stele/internal/record"
 )
 
-// ErrDamagedFlushed is the cause of the *CorruptError of a log that Options.LastCopy keeps from being truncated.
-var ErrDamagedFlushed = errors.New("a flushed batch is damaged, and this may be the last copy of the records after it; " +
-	"the replica stays offline until another one leads; if none can, restore the file from a backup, or give up only " +
-	"that batch with stele log salvage")
+// DamagedFlushedError is the cause of the *CorruptError of a log that Options.LastCopy keeps from being truncated. Its
+// fields describe the log as it would be without the damage. LastEpoch is -1 if unknown.
+type DamagedFlushedError struct {
+	EndOffset int64
+	LastEpoch int32
+}
+
+func (*DamagedFlushedError) Error() string {
+	return "a flushed batch is damaged, and this may be the last copy of the records after it; the replica stays " +
+		"offline until another one leads; if none can, restore the file from a backup, or give up only that batch " +
+		"with stele log salvage"
+}
+
+// IsDamagedFlushed reports whether err is caused by a *DamagedFlushedError.
+func IsDamagedFlushed(err error) bool {
+	_, ok := errors.AsType[*DamagedFlushedError](err)
+	return ok
+}
 
 // protectFlushed is called before recovery truncates segment i at damage in flushed data, at position pos of size bytes
 // and at offset. It fails if the log may be the last copy, and otherwise keeps copies of the segments.
 func (d *loader) protectFlushed(i int, pos, size, offset int64) error {
-	if d.l.o.LastCopy {
-		if short, err := d.endsEarly(i, pos, size, offset); err != nil {
+	if !d.l.o.LastCopy {
+		return d.keepCopies(i)
+	}
+	end, lastEpoch, err := d.lastIntact(i, pos, offset)
+	if err != nil {
+		return err
+	}
+	if end == offset && i+1 == len(d.segs) {
+		if short, err := d.endsInside(i, pos, size, offset); err != nil {
 			return err
-		} else if !short {
-			return &CorruptError{Dir: d.l.o.Dir, Segment: logName(d.segs[i].base), Offset: offset, Err: ErrDamagedFlushed}
+		} else if short {
+			return d.keepCopies(i)
 		}
 	}
-	return d.keepCopies(i)
+	end = max(end, d.l.o.RecoveryPoint)
+	if e, ok := d.l.epochs.ForOffset(end - 1); ok {
+		lastEpoch = max(lastEpoch, e)
+	}
+	return &CorruptError{
+		Dir: d.l.o.Dir, Segment: logName(d.segs[i].base), Offset: offset, Err: &DamagedFlushedError{end, lastEpoch},
+	}
 }
 
-// endsEarly reports whether the log ends inside the batch at pos, as a backup of a running node may. Like a log that
-// ends at an earlier batch, it holds nothing that could be saved.
-func (d *loader) endsEarly(i int, pos, size, offset int64) (bool, error) {
-	seg := d.segs[i]
-	header, err := (&batchScanner{file: seg.file, pos: pos, end: size}).peek()
-	if err != nil || i+1 < len(d.segs) || header != nil && int64(header.Length()) <= size-pos {
-		return false, err
+// lastIntact returns the end offset and leader epoch of the last intact batch after the invalid one at pos of segment i,
+// or offset and -1 if there is none.
+func (d *loader) lastIntact(i int, pos, offset int64) (end int64, lastEpoch int32, err error) {
+	end, lastEpoch = offset, record.NoLeaderEpoch
+	for k, seg := range d.segs[i:] {
+		size, err := seg.file.Size()
+		if err != nil {
+			return 0, 0, err
+		}
+		batches := &batchScanner{file: seg.file, end: size}
+		for invalid := k == 0; ; {
+			if invalid {
+				if pos, _, err = findIntact(seg.file, pos, size, end, seg.base+math.MaxInt32); err != nil {
+					return 0, 0, err
+				}
+				batches = &batchScanner{file: seg.file, pos: pos, end: size}
+			}
+			pos = batches.pos
+			b, err := batches.next()
+			if err == io.EOF {
+				break
+			}
+			if invalid = errors.Is(err, errTorn); err == nil {
+				end, lastEpoch = max(end, b.NextOffset()), max(lastEpoch, b.PartitionLeaderEpoch())
+			} else if !invalid {
+				return 0, 0, err
+			}
+		}
 	}
-	at, _, err := findIntact(seg.file, pos, size, offset, seg.base+math.MaxInt32) // the length may be damaged
-	return at == size, err
+	return end, lastEpoch, nil
+}
+
+// endsInside reports whether segment i ends inside the batch at pos, as a backup of a running node may. Like a log that
+// ends at an earlier batch, it holds nothing that could be saved.
+func (d *loader) endsInside(i int, pos, size, offset int64) (bool, error) {
+	f := d.segs[i].file
+	h, err := (&batchScanner{file: f, pos: pos, end: size}).peek()
+	if err != nil || h == nil {
+		return true, err
+	}
+	if h.BaseOffset() != offset || h.Magic() != record.Magic || int64(h.Length()) <= size-pos {
+		return false, nil
+	}
+	// The batch is complete if only its length, which the CRC does not cover, is damaged.
+	crc := crc32.New(castagnoli)
+	_, err = io.Copy(crc, io.NewSectionReader(f, pos+crcStart, size-pos-crcStart))
+	return crc.Sum32() != h.CRC(), err
 }
 
 // keepCopies durably copies the segments from index i on, which recovery is about to truncate or delete.

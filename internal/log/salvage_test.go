@@ -109,13 +109,28 @@ func TestRecoveryOfTheLastCopyTruncatesATornTail(t *testing.T) {
 	}
 }
 
+func TestRecoveryOfTheLastCopyReportsWhereItEnds(t *testing.T) {
+	t.Parallel()
+	for name, pos := range map[string]int{"a record": 70, "the last length": 3*replicaBatch + 9} {
+		x := newReplica(t, 3).crash(vfs.LoseNothing, 0)
+		x.flip(12, pos, 1)
+		o := x.options()
+		o.RecoveryPoint, o.LastCopy = 22, true
+		_, err := Open(o)
+		if e, ok := errors.AsType[*DamagedFlushedError](err); !ok || e.LastEpoch != 3 ||
+			e.EndOffset != map[bool]int64{true: 24, false: 22}[pos == 70] {
+			t.Errorf("%s: %v, %+v", name, err, e)
+		}
+	}
+}
+
 func TestSalvageKeepsTheEndOffsetAndLeavesUnflushedDataToRecovery(t *testing.T) {
 	t.Parallel()
 	x := newReplica(t, 0).crash(vfs.LoseNothing, 0)
 	x.flip(12, 4*replicaBatch-1, 1)
 	o := x.options()
 	o.RecoveryPoint, o.LastCopy = 24, true
-	if _, err := Open(o); !errors.Is(err, ErrDamagedFlushed) {
+	if _, err := Open(o); !IsDamagedFlushed(err) {
 		t.Fatalf("recovery would assign the offsets again: %v", err)
 	}
 	if losses := x.salvage(21, true); len(losses) > 0 {

@@ -362,6 +362,8 @@ func (n *Node) collect(s telemetry.Sink) {
 		s.Value(metricController, active)
 		s.Value(metricHighWatermark, float64(status.HighWatermark))
 		s.Value(metricQuorumEpoch, float64(status.LeaderEpoch))
+	} else {
+		s.Value(metricController, 0) // so that the sum exists while all controllers are down
 	}
 	if n.broker != nil {
 		s.Value(metricBrokerState, float64(n.broker.State()), "state", n.broker.State().String())

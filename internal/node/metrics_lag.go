@@ -33,7 +33,9 @@ func (n *Node) collectLag(s telemetry.Sink) {
 		if highest = max(highest, t.Age(now)); shown < limit && len(t.Group) <= maxGroupLabel {
 			shown++
 			s.Value(metricLagRecords, float64(t.Records), "group", t.Group, "topic", t.Topic)
-			s.Value(metricLagSeconds, t.Age(now).Seconds(), "group", t.Group, "topic", t.Topic)
+			if t.Records == 0 || !t.Oldest.IsZero() { // an unknown age is not 0
+				s.Value(metricLagSeconds, t.Age(now).Seconds(), "group", t.Group, "topic", t.Topic)
+			}
 		}
 	}
 	s.Value(metricMaxLag, highest.Seconds())

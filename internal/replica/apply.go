@@ -307,7 +307,10 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	// No log can exist yet if the replica has no directory assignment or the partition has never changed.
 	isNew := assigned == kafka.DirUnassigned || state.PartitionEpoch == 0
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
-	place.LastCopy = m.mayBeLastCopy(tp, state)
+	m.mu.RLock()
+	failed := m.unopened[tp]
+	m.mu.RUnlock()
+	place.LastCopy = failed != errReplaceable || !m.ledElsewhere(state)
 	l, err := place.Create(tp, t.ID, c.Log, isNew)
 	if err != nil {
 		return err
@@ -317,7 +320,8 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	p.configureTier(c.Tier)
 	m.add(p)
 	for id, path := range m.o.Directories {
-		if path == p.directory() && id != assigned && m.o.DirectoryAssigned != nil {
+		// After a failure, an assignment to the LOST directory may still be on its way to the metadata.
+		if path == p.directory() && (id != assigned || failed != nil) && m.o.DirectoryAssigned != nil {
 			m.o.DirectoryAssigned(t.ID, state.ID, id)
 		}
 	}
@@ -373,7 +377,7 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 		}
 		return
 	}
-	if (errors.Is(before, ErrTiered) || errors.Is(before, log.ErrDamagedFlushed)) &&
+	if (errors.Is(before, ErrTiered) || log.IsDamagedFlushed(before)) &&
 		directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
 		return // reported already
 	}

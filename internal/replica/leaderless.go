@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/candidate"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -71,6 +72,8 @@ func (m *Manager) describeLog(a assignment) candidate.Log {
 		// A directory that failed at startup has no known ID, so the log may be in it.
 		if errors.Is(err, core.ErrDirectoryMissing) && len(m.o.Dirs.Offline()) == 0 {
 			l.State = candidate.NoLog
+		} else if damaged, ok := errors.AsType[*log.DamagedFlushedError](err); ok {
+			l.LastEpoch, l.EndOffset = damaged.LastEpoch, damaged.EndOffset
 		}
 		return l
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -43,9 +44,10 @@ type repairState struct {
 // repair checks suspected segments and repairs damaged ones until ctx is done.
 func (s *scrubber) repair(ctx context.Context) {
 	states := map[*Partition]*repairState{}
+	reopened := map[kafka.TopicPartition]time.Time{}
 	before := s.snapshot().Damaged // found by the previous process
 	for sleep(ctx, scrubPoll) {
-		s.m.findLeadersOfDamaged(ctx)
+		s.m.findLeadersOfDamaged(ctx, reopened)
 		var damaged []scrubPosition
 		next := map[*Partition]*repairState{}
 		for _, p := range s.m.partitions() {

@@ -206,3 +206,36 @@ func TestADamagedReplicaIsTruncatedOnlyWhenAnotherOneLeads(t *testing.T) {
 		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))
 	}
 }
+
+func TestAFullOutageWithOneDamagedReplicaNeedsNoOperator(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "log.scrub.bytes.per.second=0")
+	c.create("t", []int32{1, 2, 3})
+	c.led("t", 1, 1, 2, 3)
+	for i := range 3 {
+		c.mustProduce(1, "t", -1, "v", 5*i, 5)
+	}
+	want := c.equal("t", 15, 1, 2, 3)
+	c.brokers[3].stop() // flushes the log
+	c.brokers[3].start()
+	c.led("t", 1, 1, 2, 3)
+	for _, n := range c.brokers {
+		n.pause() // so that no replica leaves the ISR
+	}
+	for _, n := range c.brokers {
+		n.Kill()
+	}
+	c.brokers[3].flip("t", 0, record.HeaderSize+6)
+	// Replica 3 is removed from the ISR last, so it is the last known leader.
+	for _, id := range []int32{1, 2} {
+		c.brokers[id].begin()
+	}
+	for _, id := range []int32{1, 2} {
+		c.brokers[id].wait()
+	}
+	c.brokers[3].start()
+	c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
+	if got := c.equal("t", 15, 1, 2, 3); !bytes.Equal(got, want) {
+		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))
+	}
+}
