@@ -273,7 +273,10 @@ func ResetOffsets(
 	x, _, err := membersOf(ctx, adm, what, group)
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
 	for tries := 0; errors.Is(err, kerr.CoordinatorNotAvailable) && tries < 30 && ctx.Err() == nil; tries++ {
-		time.Sleep(100 * time.Millisecond)
+		select {
+		case <-ctx.Done():
+		case <-time.After(100 * time.Millisecond):
+		}
 		x, _, err = membersOf(ctx, adm, what, group)
 	}
 	if err != nil {
