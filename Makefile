@@ -39,7 +39,9 @@ cross: ## compile all packages for Linux and macOS, amd64 and arm64
 	done; done
 
 release: ## archives, deb and rpm packages and their checksums in bin/release; needs goreleaser
-	goreleaser release --clean --snapshot
+	@# GoReleaser ignores the commit and its date in a repository without a remote.
+	GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=remote.origin.url GIT_CONFIG_VALUE_0=https://github.com/stelelog/stele \
+		goreleaser release --clean --snapshot
 
 image: ## the container image localhost/stele:dev; needs Docker, Podman or Buildah; GOARCH=arm64 for another architecture
 	rm -rf bin/image
