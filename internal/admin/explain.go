@@ -34,6 +34,8 @@ type Explanation struct {
 	Gaps        []string               `json:"gaps,omitempty"` // why events may be missing
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
+
+	notReady string // why a streams group has no tasks
 }
 
 // PartitionExplanation is the state and diagnosis of one partition of a group. Unknown offsets and epochs are -1;
@@ -152,7 +154,7 @@ func explain(
 ) (Explanation, error) {
 	now := time.Now()
 	what, adm := "explain group "+group, kadm.NewClient(client)
-	x, owner, err := membersOf(ctx, adm, "explain group "+group, group)
+	x, owner, err := membersOf(ctx, client, what, group)
 	if err != nil {
 		return x, err
 	}
@@ -213,10 +215,10 @@ func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32,
 
 // membersOf describes a group of any type, and returns an owner's member ID for each assigned partition.
 func membersOf(
-	ctx context.Context, adm *kadm.Client, what, group string,
+	ctx context.Context, client *kgo.Client, what, group string,
 ) (Explanation, map[kafka.TopicPartition]string, error) {
 	x := Explanation{Group: group, Members: []GroupMember{}, Partitions: []PartitionExplanation{}}
-	owner := map[kafka.TopicPartition]string{}
+	owner, adm := map[kafka.TopicPartition]string{}, kadm.NewClient(client)
 	described, err := adm.DescribeGroups(ctx, group)
 	if err != nil {
 		return x, owner, WrapError(what, err)
@@ -244,8 +246,13 @@ func membersOf(
 			}
 			x.Members = append(x.Members, member)
 		}
-	} else if !x.describeShare(ctx, adm) && g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound) {
-		return x, owner, WrapError(what, g.Err, g.ErrMessage)
+	} else if !x.describeShare(ctx, adm) {
+		if g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound) {
+			return x, owner, WrapError(what, g.Err, g.ErrMessage)
+		}
+		if err := x.describeStreams(ctx, client); err != nil {
+			return x, owner, WrapError(what, err)
+		}
 	}
 	for _, m := range x.Members {
 		for topic, partitions := range m.Assigned {

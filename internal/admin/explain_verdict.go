@@ -148,6 +148,8 @@ func (x *Explanation) diagnose() {
 		}
 	}
 	switch {
+	case x.notReady != "":
+		x.Verdict = "no task is assigned, because " + x.notReady
 	case len(x.Partitions) == 0 && len(x.Members) == 0:
 		x.Verdict = "no member and no committed offset: the group has expired or was never used"
 	case len(x.Partitions) == 0:

@@ -36,6 +36,7 @@ type GroupMember struct {
 	ClientID   string             `json:"clientId"`
 	Host       string             `json:"host"`
 	Assigned   map[string][]int32 `json:"assigned"`
+	Tasks      *StreamsTasks      `json:"tasks,omitempty"` // in a streams group
 }
 
 // Group is a consumer group with its members and offsets.
@@ -51,9 +52,9 @@ type Group struct {
 }
 
 // DescribeGroup describes a group of any type. It fails if the group does not exist.
-func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, error) {
-	what := "describe group " + group
-	x, owner, err := membersOf(ctx, adm, what, group)
+func DescribeGroup(ctx context.Context, client *kgo.Client, group string) (Group, error) {
+	what, adm := "describe group "+group, kadm.NewClient(client)
+	x, owner, err := membersOf(ctx, client, what, group)
 	if err != nil {
 		return Group{}, err
 	}
@@ -267,17 +268,17 @@ type OffsetChange struct {
 // ResetOffsets computes new offsets for a group without members, and commits them if target.Execute is set. isNew
 // reports that the group did not exist before.
 func ResetOffsets(
-	ctx context.Context, adm *kadm.Client, group string, target ResetTarget,
+	ctx context.Context, client *kgo.Client, group string, target ResetTarget,
 ) (rows []OffsetChange, isNew bool, err error) {
-	what := "reset offsets of group " + group
-	x, _, err := membersOf(ctx, adm, what, group)
+	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
+	x, _, err := membersOf(ctx, client, what, group)
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
 	for tries := 0; errors.Is(err, kerr.CoordinatorNotAvailable) && tries < 30 && ctx.Err() == nil; tries++ {
 		select {
 		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):
 		}
-		x, _, err = membersOf(ctx, adm, what, group)
+		x, _, err = membersOf(ctx, client, what, group)
 	}
 	if err != nil {
 		return nil, false, err

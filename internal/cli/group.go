@@ -87,9 +87,9 @@ func newGroupDescribe(e *env) *cobra.Command {
 		Example: "  stele group describe billing\n  stele group describe billing --output json",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, groups []string) error {
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				return describeEach(e, groups, e.showGroup, func(group string) (admin.Group, error) {
-					view, err := admin.DescribeGroup(ctx, adm, group)
+					view, err := admin.DescribeGroup(ctx, client, group)
 					e.incomplete(view.Missing...)
 					return view, err
 				})
@@ -111,6 +111,16 @@ func (e *env) showGroup(view admin.Group) error {
 			slices.Sort(assigned)
 			t.add("  "+m.MemberID, display.Text(m.InstanceID), m.ClientID, m.Host,
 				display.Text(strings.Join(assigned, " ")))
+		}
+		if err := e.show(nil, t); err != nil {
+			return err
+		}
+	}
+	if len(view.Members) > 0 && view.Members[0].Tasks != nil {
+		t := table{header: []string{"  MEMBER", "PROCESS", "ENDPOINT", "ACTIVE TASKS", "STANDBY TASKS"}}
+		for _, m := range view.Members {
+			t.add("  "+m.MemberID, display.Text(m.Tasks.Process), display.Text(m.Tasks.Endpoint),
+				display.Text(strings.Join(m.Tasks.Active, " ")), display.Text(strings.Join(m.Tasks.Standby, " ")))
 		}
 		if err := e.show(nil, t); err != nil {
 			return err
@@ -212,8 +222,8 @@ to the start and end of the log.`,
 			if target.To, err = parsePosition(to, time.Now()); err != nil {
 				return err
 			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				return e.resetOffsets(ctx, adm, args[0], target)
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				return e.resetOffsets(ctx, client, args[0], target)
 			})
 		},
 	}
@@ -224,8 +234,8 @@ to the start and end of the log.`,
 	return cmd
 }
 
-func (e *env) resetOffsets(ctx context.Context, adm *kadm.Client, group string, target admin.ResetTarget) error {
-	rows, isNew, err := admin.ResetOffsets(ctx, adm, group, target)
+func (e *env) resetOffsets(ctx context.Context, client *kgo.Client, group string, target admin.ResetTarget) error {
+	rows, isNew, err := admin.ResetOffsets(ctx, client, group, target)
 	if err != nil {
 		return err
 	}

@@ -290,7 +290,9 @@ func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byt
 		}
 		return dst
 	case kindNullableStruct:
-		if v.IsNil() {
+		if v.IsNil() && f.tag < 0 {
+			return append(dst, 0xff) // the marker is an int8 here, and a varint in a tagged field
+		} else if v.IsNil() {
 			return append(dst, 0)
 		}
 		return appendStruct(append(dst, 1), f.sub, v.Elem(), version)
@@ -501,7 +503,9 @@ func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
 			readField(r, f.elem, v.Index(i), version)
 		}
 	case kindNullableStruct:
-		if v.SetZero(); r.uvarint(f.name) != 0 {
+		if v.SetZero(); f.tag < 0 && r.off < len(r.b) && int8(r.b[r.off]) < 0 {
+			r.off++
+		} else if r.uvarint(f.name) != 0 || f.tag < 0 {
 			v.Set(reflect.New(v.Type().Elem()))
 			readStruct(r, f.sub, v.Elem(), version)
 		}

@@ -7,7 +7,7 @@
 //	nullable   a nil slice is null, as opposed to empty
 //	default=x  the default, if it is not the zero value
 //
-// A *string is a nullable string. A pointer to a struct is a nullable struct and must be tagged. Unknown tagged fields
+// A *string is a nullable string. A pointer to a struct is a nullable struct. Unknown tagged fields
 // are preserved if the struct has a field of type [Tags], and skipped otherwise.
 //
 // Decoding allocates no more than the size of the input justifies. All functions are safe for concurrent use.

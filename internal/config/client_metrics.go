@@ -2,10 +2,12 @@ package config
 
 import (
 	"fmt"
+	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // clientMetricsDefs are the settings of a client metrics subscription (KIP-714).
@@ -19,6 +21,29 @@ var clientMetricsDefs = []Def{
 }
 
 var clientMetricsTable = newTable("client metrics", clientMetricsDefs)
+
+var httpURL = Check{"an http or https URL", func(v any) bool {
+	text, _ := v.(string)
+	u, err := url.Parse(text)
+	return text == "" || err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+}}
+
+var headerName = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)
+
+// ParseHeaders parses client.telemetry.otlp.headers, which has the syntax of OTEL_EXPORTER_OTLP_HEADERS.
+func ParseHeaders(text string) (headers map[string]string, ok bool) {
+	headers = map[string]string{}
+	for _, header := range SplitList(text) {
+		name, encoded, found := strings.Cut(header, "=")
+		value, err := url.PathUnescape(strings.TrimSpace(encoded))
+		if name = strings.TrimSpace(name); !found || err != nil || !headerName.MatchString(name) ||
+			strings.ContainsFunc(value, unicode.IsControl) {
+			return nil, false
+		}
+		headers[name] = value
+	}
+	return headers, true
+}
 
 // clientSelectors are the valid selectors in "match".
 var clientSelectors = []string{"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"}

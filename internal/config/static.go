@@ -163,6 +163,9 @@ func (b *Broker) crossCheck() error {
 	if !slices.Contains(b.List("group.coordinator.rebalance.protocols"), "classic") {
 		return fault("group.coordinator.rebalance.protocols", "must contain classic, which cannot be disabled")
 	}
+	if _, ok := ParseHeaders(b.String("client.telemetry.otlp.headers")); !ok {
+		return errors.New("client.telemetry.otlp.headers must be a list of NAME=VALUE with percent-encoded values")
+	}
 	if b.IsSet("broker.id") && b.Int("broker.id") != b.Int("node.id") {
 		return fault("broker.id", "must equal node.id; remove one of them")
 	}
@@ -185,6 +188,14 @@ func (b *Broker) crossCheck() error {
 		{
 			"group.share.heartbeat.interval.ms", "group.share.session.timeout.ms",
 			"must not be above group.share.session.timeout.ms",
+		},
+		{
+			"group.streams.heartbeat.interval.ms", "group.streams.session.timeout.ms",
+			"must not be above group.streams.session.timeout.ms",
+		},
+		{
+			"group.streams.num.standby.replicas", "group.streams.max.standby.replicas",
+			"must not be above group.streams.max.standby.replicas",
 		},
 	} {
 		if b.Long(bound.low) > b.Long(bound.high) {

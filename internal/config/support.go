@@ -31,11 +31,9 @@ const (
 )
 
 var (
-	jvmTuning      = Support{Tuning, "it tunes Kafka's JVM implementation"}
-	tierPlugin     = Support{Tuning, "Stele has no tiered storage plug-ins; remote.log.storage.url names the store"}
-	needsStreams   = Support{Inactive, "streams groups are not supported"}
-	needsTelemetry = Support{Inactive, "client telemetry is not supported"}
-	javaPlugin     = unsupported("Stele cannot load Java plug-in classes")
+	jvmTuning  = Support{Tuning, "it tunes Kafka's JVM implementation"}
+	tierPlugin = Support{Tuning, "Stele has no tiered storage plug-ins; remote.log.storage.url names the store"}
+	javaPlugin = unsupported("Stele cannot load Java plug-in classes")
 	// lowerCasePrefix also rejects the default value, which may be meant to override a global setting.
 	lowerCasePrefix = unsupported("as in Kafka, the listener name in a prefix applies only in lower case")
 )

@@ -63,7 +63,7 @@ var tones = map[string]string{
 	"Ongoing": "info", admin.FindingBehind: "info",
 
 	"PreparingRebalance": "warning", "CompletingRebalance": "warning", "Assigning": "warning", "Reconciling": "warning",
-	"cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
+	admin.NotReady: "warning", "cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
 	admin.FindingAtRisk: "warning", admin.FindingUnassigned: "warning", admin.FindingTransaction: "warning",
 	admin.FindingHot: "warning", admin.FindingMaybeTruncated: "warning", admin.FindingRemoved: "warning",
 	admin.FindingEpochUnknown: "warning", admin.FindingHistory: "warning", admin.FindingRedelivered: "warning",

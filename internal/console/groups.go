@@ -167,7 +167,7 @@ func resetPage(r *request) error {
 		Changes   []admin.OffsetChange
 	}{Topic: r.param("topic"), To: r.param("to")}
 	var err error
-	if view.Group, err = admin.DescribeGroup(r.ctx, r.adm(), r.param("id")); err != nil {
+	if view.Group, err = admin.DescribeGroup(r.ctx, r.client, r.param("id")); err != nil {
 		return err
 	}
 	for _, o := range view.Group.Offsets {
@@ -183,7 +183,7 @@ func resetPage(r *request) error {
 			err = invalid("the group has no committed offsets; `stele group reset-offsets` can set them for a new topic")
 		}
 		if err == nil {
-			view.Changes, _, err = admin.ResetOffsets(r.ctx, r.adm(), view.Group.Group, target)
+			view.Changes, _, err = admin.ResetOffsets(r.ctx, r.client, view.Group.Group, target)
 		}
 		if err != nil {
 			e := classify(err)

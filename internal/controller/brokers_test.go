@@ -451,7 +451,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 func TestM005_bootstrap_records(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	if got := kinds(k.log); got != "BeginTransaction "+strings.Repeat("FeatureLevel ", 5)+"Config EndTransaction" {
+	if got := kinds(k.log); got != "BeginTransaction "+strings.Repeat("FeatureLevel ", 6)+"Config EndTransaction" {
 		t.Error(got)
 	}
 	if k.c.Image().MetadataVersion() != metadata.LevelLatest {

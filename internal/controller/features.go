@@ -15,18 +15,8 @@ const (
 	featureUnsafeDowngrade int8 = 3
 )
 
-// UpdateFeaturesReply is the outcome of a successful UpdateFeatures.
-type UpdateFeaturesReply struct {
-	// Skipped lists the features of a release upgrade that Stele does not implement. They stay at level 0.
-	Skipped []string
-}
-
 // UpdateFeatures atomically changes the finalized levels of features (KIP-584). On failure, Err describes the first
 // feature that cannot be changed.
-//
-// kafka-features.sh --release-version sends metadata.version together with every other feature of that release. Such a
-// request skips the features that Stele does not implement, as formatting a new cluster at that release does. A
-// request for one of those features alone is rejected.
 func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Result {
 	o := c.begin(at)
 	var recs []metadata.Record
@@ -38,15 +28,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 			updates = append(updates, u)
 		}
 	}
-	var reply UpdateFeaturesReply
-	_, wholeRelease := proposed[metadata.FeatureMetadataVersion]
 	for _, u := range updates {
-		if wholeRelease && metadata.IsAbsentFeature(u.Feature) && o.img.Feature(u.Feature) == 0 {
-			if u.MaxVersionLevel > 0 {
-				reply.Skipped = append(reply.Skipped, u.Feature)
-			}
-			continue
-		}
 		kind := u.UpgradeType
 		if req.Version == 0 {
 			kind = featureUpgrade
@@ -71,7 +53,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	return o.result(true, nil)
 }
 
 // checkFeatureUpdate validates one update. Dependencies are checked against the levels that the whole request proposes.

@@ -147,18 +147,15 @@ func TestReleaseUpgradeFinalizesSupportedFeatures(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	streams, kraft := featureUpdate{metadata.FeatureStreams, 1, 1}, featureUpdate{metadata.FeatureKRaftVersion, 1, 1}
+	k.must(k.updateFeatures(2, featureUpdate{metadata.FeatureStreams, 0, 2}))
 	r := k.must(k.updateFeatures(2, featureUpdate{
 		metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1,
 	}, kraft, streams))
-	img, skipped := k.c.Image(), r.Reply.(UpdateFeaturesReply).Skipped
-	if img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureStreams) != 0 || len(skipped) != 1 {
-		t.Errorf("records %s, skipped %v; want kraft.version raised and streams.version skipped", kinds(r.Records),
-			skipped)
+	if img := k.c.Image(); img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureStreams) != 1 {
+		t.Errorf("records %s; want kraft.version and streams.version raised", kinds(r.Records))
 	}
-	for _, u := range []featureUpdate{streams, {metadata.FeatureKRaftVersion, 0, 2}} {
-		if r := k.updateFeatures(2, u); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
-			t.Errorf("%v: got %v, want a rejection", u, r.Err)
-		}
+	if r := k.updateFeatures(2, featureUpdate{metadata.FeatureKRaftVersion, 0, 2}); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
+		t.Errorf("downgrade of kraft.version: got %v, want a rejection", r.Err)
 	}
 }
 

@@ -88,15 +88,10 @@ func TestEnablingELRKeepsTopicSettings(t *testing.T) {
 }
 
 func TestSettingsWithoutAnEffectAreRejected(t *testing.T) {
-	const unsupported = "streams.num.standby.replicas"
 	t.Parallel()
 	k := clusterAt(t, metadata.LevelLatest)
-	k.want("new value", codeOf(k.setConfig(metadata.ResourceGroup, "g", unsupported, "1")), "INVALID_CONFIG")
-	// A value that was taken over from Kafka does not block other changes.
-	k.replay([]metadata.Record{&metadata.ConfigRecord{
-		ResourceType: metadata.ResourceGroup, ResourceName: "g", Name: unsupported, Value: new("1"),
-	}})
-	k.want("other setting", codeOf(k.setConfig(metadata.ResourceGroup, "g", "share.delivery.count.limit", "3")), "ok")
+	k.want("built-in", codeOf(k.setConfig(metadata.ResourceGroup, "g", "streams.assignor.name", "sticky")), "ok")
+	k.want("plug-in", codeOf(k.setConfig(metadata.ResourceGroup, "g", "streams.assignor.name", "own")), "INVALID_CONFIG")
 }
 
 func TestDeleteTopicsReportsEachTopicOnce(t *testing.T) {

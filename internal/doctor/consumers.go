@@ -171,3 +171,20 @@ func (f *Finding) add(group string, at Partition, evidence func() string) {
 		f.Partitions = append(f.Partitions, at)
 	}
 }
+
+// checkStreams reports streams groups whose members get no tasks.
+func (s *snapshot) checkStreams() []Finding {
+	f := Finding{Check: StreamsNotReady, Severity: Warning}
+	for _, g := range s.groups {
+		if g.State == admin.NotReady {
+			f.Groups, f.Evidence = append(f.Groups, g.Group), append(f.Evidence, g.Group+" has members but no tasks")
+		}
+	}
+	if len(f.Groups) == 0 {
+		return nil
+	}
+	f.Summary = count(len(f.Groups), "streams group", "is", "are") + " not ready"
+	f.Advice = "a topic of the topology is missing or has the wrong partition count; this command names it"
+	f.Fix = "stele group explain -- " + Quote(f.Groups[0])
+	return []Finding{f}
+}

@@ -49,6 +49,7 @@ const (
 	UploadLag           = "upload-lag"
 	RecordsExpired      = "records-expired"
 	RetentionRisk       = "retention-risk"
+	StreamsNotReady     = "streams-not-ready"
 	WeakInternalTopic   = "weak-internal-topic"
 	Skew                = "skew"
 )
@@ -58,8 +59,8 @@ func Checks() []string {
 	return []string{
 		NoController, DiskOffline, DiskFull, BrokerDown, BrokerUnresponsive, BrokerIsolated, AddressUnreachable,
 		TooFewBrokers, NoVote, VoterDown, CertificateExpiring, Leaderless, UnderMinISR, UnderReplicated, UnsafeToStop,
-		SegmentDamaged, HangingTransaction, DiskFilling, UploadLag, RecordsExpired, RetentionRisk, WeakInternalTopic,
-		Skew,
+		SegmentDamaged, HangingTransaction, DiskFilling, UploadLag, RecordsExpired, RetentionRisk, StreamsNotReady,
+		WeakInternalTopic, Skew,
 	}
 }
 
@@ -200,7 +201,7 @@ func (s *snapshot) diagnose() Report {
 			found = slices.Concat(s.checkInternalTopics(), s.checkSkew())
 		}
 		found = slices.Concat(found, s.checkDisks(), s.checkCertificates(), s.checkTransactions(), s.checkUploads(),
-			s.checkRetention())
+			s.checkRetention(), s.checkStreams())
 	}
 	order := Checks()
 	slices.SortStableFunc(found, func(a, b Finding) int {

@@ -26,7 +26,8 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 	}
 	j := &join{to, client, req, protocolsOf(req)}
 
-	if s.replicated.shares[req.Group].exists() {
+	streams := s.replicated.streams[req.Group]
+	if s.replicated.shares[req.Group].exists() || streams.hasMembers() {
 		fx.Reply(to, joinError(ErrInconsistentGroupProtocol, req.MemberID))
 		return fx
 	}
@@ -56,6 +57,9 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 	if consumers.exists() && (req.MemberID == "" || !made) {
 		// An empty consumer group converts to classic. This repeats if an earlier conversion was not written.
 		s.deleteConsumer(consumers, &fx)
+	}
+	if streams.exists() && (req.MemberID == "" || !made) {
+		streams.delete(&fx) // so does an empty streams group
 	}
 	if req.MemberID != "" {
 		s.joinKnown(now, g, j, &fx)

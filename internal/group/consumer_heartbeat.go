@@ -183,7 +183,8 @@ func (b *heartbeatUpdate) findGroup() error {
 	if b.g.exists() {
 		return nil
 	}
-	if b.req.MemberEpoch > 0 || b.s.replicated.shares[b.req.Group].exists() {
+	if b.req.MemberEpoch > 0 || b.s.replicated.shares[b.req.Group].exists() ||
+		b.s.replicated.streams[b.req.Group].exists() {
 		return ErrGroupIDNotFound
 	}
 	if b.g == nil {

@@ -48,10 +48,16 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 	return nil
 }
 
-// checkFetcher validates the member id and epoch of an OffsetFetch in a consumer group.
+// checkFetcher validates the member id and epoch of an OffsetFetch in a consumer or streams group.
 func (s *Shard) checkFetcher(req FetchRequest) error {
+	if req.From == nil || req.From.MemberID == nil && req.From.Epoch < 0 {
+		return nil
+	}
+	if streams := s.replicated.streams[req.Group]; streams.exists() {
+		return streams.checkFetcher(req.From)
+	}
 	g := s.replicated.consumers[req.Group]
-	if req.From == nil || !g.exists() || req.From.MemberID == nil && req.From.Epoch < 0 {
+	if !g.exists() {
 		return nil
 	}
 	m, ok := g.members.Get(deref(req.From.MemberID))

@@ -33,7 +33,7 @@ type DescribedMember struct {
 func (s *Shard) DescribeGroup(now time.Time, id string) DescribedGroup {
 	g := s.group(now, id)
 	if g == nil {
-		if s.simpleGroup(id) && !s.replicated.consumers[id].exists() {
+		if s.simpleGroup(id) && !s.replicated.consumers[id].exists() && !s.replicated.streams[id].exists() {
 			return DescribedGroup{Group: id, State: Empty}
 		}
 		return DescribedGroup{Group: id, Err: ErrGroupIDNotFound, State: Dead}
@@ -94,6 +94,8 @@ func (s *Shard) ListGroups(now time.Time, states, types []string) []ListedGroup 
 			l.ProtocolType, l.State, l.Type = consumerProtocolType, consumers.state(), ConsumerType
 		} else if shares := s.replicated.shares[id]; shares.exists() {
 			l.ProtocolType, l.State, l.Type = ShareType, shares.stateName(), ShareType
+		} else if streams := s.replicated.streams[id]; streams.exists() {
+			l.ProtocolType, l.State, l.Type = StreamsType, streams.stateName(), StreamsType
 		} else if g := s.group(now, id); g != nil {
 			l.ProtocolType, l.State = g.protocolType, g.state
 		} else if !s.simpleGroup(id) {
@@ -137,6 +139,9 @@ func (s *Shard) groupIDs(now time.Time) []string {
 	for id := range s.replicated.shares {
 		ids = append(ids, id)
 	}
+	for id := range s.replicated.streams {
+		ids = append(ids, id)
+	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
@@ -172,10 +177,16 @@ func (s *Shard) Stats() Stats {
 			st.Members += len(g.members.Newest())
 		}
 	}
+	for _, g := range s.replicated.streams {
+		if g.exists() {
+			st.Groups[g.stateName()]++
+			st.Members += len(g.members.Newest())
+		}
+	}
 	for id, t := range s.replicated.offsets {
 		st.Offsets += len(t.Newest())
 		if _, known := s.replicated.groups.Newest()[id]; !known && s.soft.groups[id] == nil &&
-			!s.replicated.consumers[id].exists() {
+			!s.replicated.consumers[id].exists() && !s.replicated.streams[id].exists() {
 			st.Groups[Empty]++
 		}
 	}
@@ -207,13 +218,13 @@ func (s *Shard) Commits(limit int) (commits []Commit, omitted int) {
 func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 	var fx Effects
 	reply := &DeleteReply{Group: id}
-	g, consumers := s.group(now, id), s.replicated.consumers[id]
+	g, consumers, streams := s.group(now, id), s.replicated.consumers[id], s.replicated.streams[id]
 	switch shares := s.replicated.shares[id]; {
 	case shares.exists():
 		s.ShareGroups().delete(now, shares, reply, &fx)
-	case g == nil && !consumers.exists() && !s.replicated.hasOffsets(id):
+	case g == nil && !consumers.exists() && !streams.exists() && !s.replicated.hasOffsets(id):
 		reply.Err = ErrGroupIDNotFound
-	case g != nil && g.state != Empty, consumers.exists() && len(consumers.members.Newest()) > 0:
+	case g != nil && g.state != Empty, consumers.exists() && len(consumers.members.Newest()) > 0, streams.hasMembers():
 		reply.Err = ErrNonEmptyGroup
 	default:
 		for _, tp := range s.partitionsOf(id) {
@@ -224,6 +235,9 @@ func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 		}
 		if consumers.exists() {
 			s.deleteConsumer(consumers, &fx)
+		}
+		if streams.exists() {
+			streams.delete(&fx)
 		}
 	}
 	fx.ReplyAfterCommit(to, reply)

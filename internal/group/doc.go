@@ -1,7 +1,7 @@
 // Package group implements the group coordinator as a pure state machine. A [Shard] holds the groups and committed
 // offsets of one __consumer_offsets partition. It takes a request and the time, and returns records and replies. It
 // uses no clock, goroutine, lock or IO. Start with shard.go, then classic_join.go, consumer_heartbeat.go and
-// offsets.go. Share groups are a type of their own, [ShareGroups].
+// offsets.go. Share groups and streams groups are types of their own, [ShareGroups] and [StreamsGroups].
 //
 // # Driving a Shard
 //
@@ -16,7 +16,7 @@
 //
 // # Replicated and soft state
 //
-// Offsets, KIP-848 groups, share groups and the last record of each classic group are replicated: only Replay and
+// Offsets, KIP-848, share and streams groups, and the last record of each classic group are replicated: only Replay and
 // Revert change them.
 // Classic membership, waiting (parked) requests and timers are soft state, which is kept only in memory, is not
 // reverted, and is rebuilt by Loaded. Writes that soft state depends on register a compensation that Finish runs.

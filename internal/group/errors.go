@@ -26,6 +26,7 @@ var (
 	ErrInconsistentGroupProtocol = errors.New("inconsistent group protocol")
 	ErrInvalidGroupID            = errors.New("invalid group id")
 	ErrInvalidSessionTimeout     = errors.New("invalid session timeout")
+	ErrInvalidTopology           = errors.New("invalid topology")
 	ErrMemberIDRequired          = errors.New("member id required")
 	ErrNonEmptyGroup             = errors.New("non empty group")
 	ErrNotCoordinator            = shard.ErrNotCoordinator

@@ -172,6 +172,9 @@ func (s *Shard) commitTime(group, member string) *time.Time {
 	if g := s.soft.consumers[group]; g != nil && g.timers[member] != nil {
 		return &g.timers[member].committedAt
 	}
+	if g := s.soft.streams[group]; g != nil && g.members[member] != nil {
+		return &g.members[member].committedAt
+	}
 	return nil
 }
 
@@ -181,6 +184,11 @@ func (s *Shard) actorOf(c committer) string {
 	}
 	if m, ok := s.replicated.consumers[c.group].member(c.memberID); ok {
 		return ledger.Client(m.ClientID, m.ClientHost)
+	}
+	if g := s.replicated.streams[c.group]; g != nil {
+		if m, ok := g.members.Get(c.memberID); ok {
+			return ledger.Client(m.ClientID, m.ClientHost)
+		}
 	}
 	return "a client that is not a member"
 }

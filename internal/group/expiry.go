@@ -15,7 +15,7 @@ const consumerProtocolType = "consumer"
 // A subscription is the set of topics that a group consumes. An unreadable subscription matches every topic.
 type subscription struct {
 	topics     map[string]bool
-	readBy     func(topic string) bool // used instead of topics for KIP-848 groups
+	readBy     func(topic string) bool // used instead of topics for KIP-848 and streams groups
 	unreadable bool
 }
 
@@ -62,10 +62,12 @@ func (s *Shard) fireRetention(now time.Time, fx *Effects) {
 
 // expire writes tombstones for a group's expired offsets, and for the group if it is Empty and has none left.
 func (s *Shard) expire(now time.Time, id string, fx *Effects) {
-	g, consumers := s.group(now, id), s.replicated.consumers[id]
+	g, consumers, streams := s.group(now, id), s.replicated.consumers[id], s.replicated.streams[id]
 	policy := s.expiryOf(g)
 	if consumers.exists() {
 		policy = expiryPolicy{exempt: subscription{readBy: consumers.subscribes}, since: -1}
+	} else if streams.hasMembers() {
+		policy = expiryPolicy{exempt: subscription{readBy: streams.subscribes}, since: -1}
 	}
 	allGone := true
 	for _, tp := range s.partitionsOf(id) {
@@ -88,6 +90,8 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 		s.removeGroup(g, fx)
 	case consumers.exists() && len(consumers.members.Newest()) == 0:
 		s.deleteConsumer(consumers, fx)
+	case streams.exists() && !streams.hasMembers():
+		streams.delete(fx)
 	}
 }
 

@@ -40,6 +40,18 @@ func (r *rig) checkHeld() {
 		want += g.bytes() + tableBytes(g.members, consumerMemberBytes) + tableBytes(g.targets, targetBytes) +
 			tableBytes(g.currents, currentBytes) + tableBytes(g.regexes, regexBytes)
 	}
+	for _, g := range r.s.replicated.streams {
+		want += g.bytes() + tableBytes(g.members, streamsMemberBytes) + tableBytes(g.targets, streamsTargetBytes) +
+			tableBytes(g.currents, streamsCurrentBytes)
+		if topology, ok := g.topology.Get(struct{}{}); ok {
+			want += topologyBytes(struct{}{}, topology)
+		}
+	}
+	for _, g := range r.s.soft.streams {
+		for _, m := range g.members {
+			want += m.counted
+		}
+	}
 	if have := r.config.Memory.Bytes(); have != want {
 		panic(fmt.Sprintf("%d bytes are counted, want %d", have, want))
 	}

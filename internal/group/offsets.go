@@ -146,6 +146,9 @@ func (s *Shard) checkCommitter(now time.Time, c committer) error {
 		return ErrGroupIDNotFound
 	}
 	g := s.group(now, c.group)
+	if streams := s.replicated.streams[c.group]; streams.exists() && g == nil {
+		return streams.checkCommitter(c)
+	}
 	if g == nil && !s.replicated.hasOffsets(c.group) {
 		if c.generation >= 0 {
 			return c.unknownGroup
@@ -185,7 +188,7 @@ type FetchRequest struct {
 	Group  string
 	All    bool
 	Topics []FetchTopic
-	// From identifies the requesting member, which is validated in KIP-848 groups. It may be nil.
+	// From identifies the requesting member, which is validated in KIP-848 and streams groups. It may be nil.
 	From *Fetcher
 }
 
@@ -296,13 +299,16 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 		fx.ReplyAfterCommit(to, &OffsetDeleteReply{Err: ErrInvalidGroupID})
 		return fx
 	}
-	if g == nil && !consumers.exists() && !s.replicated.hasOffsets(req.Group) {
+	streams := s.replicated.streams[req.Group]
+	if g == nil && !consumers.exists() && !streams.exists() && !s.replicated.hasOffsets(req.Group) {
 		fx.ReplyAfterCommit(to, &OffsetDeleteReply{Err: ErrGroupIDNotFound})
 		return fx
 	}
 	subscribes := func(string) bool { return false }
 	if consumers.exists() {
 		subscribes = consumers.subscribes
+	} else if streams.exists() {
+		subscribes = streams.subscribes
 	}
 	if g != nil && g.state != Empty {
 		if g.protocolType != consumerProtocolType {

@@ -22,7 +22,7 @@ const (
 )
 
 // A Record is one record of __consumer_offsets: an OffsetCommitRecord, a GroupMetadataRecord, or a record of a
-// consumer group or share group. Records are immutable once made.
+// consumer, share or streams group. Records are immutable once made.
 type Record interface {
 	appendKey(w *recordWriter)
 	appendValue(w *recordWriter) (tombstone bool)
@@ -139,6 +139,9 @@ func DecodeRecord(key, value []byte) (Record, error) {
 		var known bool
 		if rec, known, err = decodeConsumerRecord(typ, &r, value); !known {
 			rec, known, err = decodeShareRecord(typ, &r, value)
+		}
+		if !known {
+			rec, known, err = decodeStreamsRecord(typ, &r, value)
 		}
 		if !known {
 			return nil, &UnknownRecordTypeError{Type: typ}

@@ -29,6 +29,7 @@ type replicated struct {
 	groups    *shard.Table[string, *GroupMetadataValue]
 	consumers map[string]*consumerGroup // by group; vacant entries are dropped
 	shares    map[string]*shareGroup    // by group; vacant entries are dropped
+	streams   map[string]*streamsGroup  // by group; vacant entries are dropped
 	offsets   map[string]*offsetTable   // by group; vacant entries are dropped
 	// pending holds offsets of open transactions, by producer id.
 	pending map[int64]*pendingTable
@@ -44,6 +45,7 @@ func newReplicated(h *shard.Account) *replicated {
 		groups:    shard.NewTable(shard.Watch[string, *GroupMetadataValue]{Size: groupValueBytes, Held: h.Add}),
 		consumers: map[string]*consumerGroup{},
 		shares:    map[string]*shareGroup{},
+		streams:   map[string]*streamsGroup{},
 		offsets:   map[string]*offsetTable{},
 		pending:   map[int64]*pendingTable{},
 		open:      map[string]map[kafka.TopicPartition]int{},
@@ -73,6 +75,7 @@ func (r *replicated) replay(offset, producerID int64, rec Record) {
 	default:
 		r.replayConsumer(offset, rec)
 		r.replayShare(offset, rec)
+		r.replayStreams(offset, rec)
 	}
 }
 

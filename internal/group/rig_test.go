@@ -355,6 +355,12 @@ func (s *Shard) dump() string {
 			add("vacant consumer group %s", id)
 		}
 	}
+	for id, g := range s.replicated.streams {
+		dumpTable(add, id+" epoch", g.epoch)
+		dumpTable(add, id+" targets", g.targets)
+		dumpTable(add, id+" currents", g.currents)
+		add("%s members %d tasks %d endpoints %d", id, len(g.members.Newest()), len(g.holders), g.endpoints)
+	}
 	for group, t := range s.replicated.offsets {
 		for tp, e := range t.Newest() {
 			add("offset %s %v %+v at %d", group, tp, *e.OffsetCommitValue, e.recordOffset)

@@ -58,6 +58,12 @@ type Config struct {
 	// ShareSettings is like ConsumerSettings, for share groups.
 	ShareSettings func(image *metadata.Image, group string) ConsumerSettings
 
+	// StreamsMaxSize is the largest number of members of a streams group. Default 2147483647.
+	StreamsMaxSize int
+
+	// StreamsSettings is like ConsumerSettings, for streams groups. Nil selects no initial delay and no standby tasks.
+	StreamsSettings func(image *metadata.Image, group string) StreamsSettings
+
 	// Memory limits the total state of the shards that share it. Nil means no limit.
 	Memory *shard.Memory
 
@@ -87,6 +93,7 @@ func (c Config) withDefaults() Config {
 	orInt(&c.MaxSize, 1<<31-1)
 	orInt(&c.ConsumerMaxSize, 1<<31-1)
 	orInt(&c.ShareMaxSize, 200)
+	orInt(&c.StreamsMaxSize, 1<<31-1)
 	if len(c.ConsumerAssignors) == 0 {
 		c.ConsumerAssignors = Assignors()
 	}
@@ -131,6 +138,7 @@ type softState struct {
 	groups    map[string]*classicGroup
 	consumers map[string]*softConsumer
 	shares    map[string]*softShare
+	streams   map[string]*softStreams
 	timers    timers
 	retention timer
 	writes    map[WriteID]finish
@@ -140,7 +148,7 @@ type softState struct {
 func newSoftState() softState {
 	return softState{
 		groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{}, shares: map[string]*softShare{},
-		writes: map[WriteID]finish{},
+		streams: map[string]*softStreams{}, writes: map[WriteID]finish{},
 	}
 }
 
@@ -213,6 +221,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 	}
 	s.consumersLoaded(now)
 	s.ShareGroups().loaded(now)
+	s.StreamsGroups().loaded(now)
 	s.soft.retention.fire = (*Shard).fireRetention
 	s.soft.timers.set(&s.soft.retention, now.Add(s.config.RetentionCheckInterval))
 	return fx
@@ -234,6 +243,7 @@ func (s *Shard) Unload() Effects {
 		}
 		g.state = Dead
 	}
+	s.StreamsGroups().unload()
 	s.soft = newSoftState()
 	return fx
 }

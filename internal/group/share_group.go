@@ -203,7 +203,8 @@ func (sg ShareGroups) find(now time.Time, id string, create bool) (*shareGroup, 
 	switch g := s.replicated.shares[id]; {
 	case g.exists():
 		return g, nil
-	case !create, s.group(now, id) != nil, s.replicated.consumers[id].exists(), s.replicated.hasOffsets(id):
+	case !create, s.group(now, id) != nil, s.replicated.consumers[id].exists(), s.replicated.streams[id].exists(),
+		s.replicated.hasOffsets(id):
 		return nil, ErrGroupIDNotFound
 	}
 	return newShareGroup(id, nil), nil

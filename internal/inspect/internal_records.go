@@ -127,12 +127,12 @@ var groupSchemas = map[int16]recordSchema{
 	14: {"ShareGroupCurrentMemberAssignment", memberKey{}, group.ShareCurrentValue{}, 0},
 	15: {"ShareGroupStatePartitionMetadata", groupIDKey{}, group.ShareStateValue{}, 0},
 	16: {"ConsumerGroupRegularExpression", regexKey{}, group.ConsumerRegexValue{}, 0},
-	17: {"StreamsGroupMetadata", groupIDKey{}, nil, 0},
-	19: {"StreamsGroupMemberMetadata", memberKey{}, nil, 0},
-	20: {"StreamsGroupTargetAssignmentMetadata", groupIDKey{}, nil, 0},
-	21: {"StreamsGroupTargetAssignmentMember", memberKey{}, nil, 0},
-	22: {"StreamsGroupCurrentMemberAssignment", memberKey{}, nil, 0},
-	23: {"StreamsGroupTopology", groupIDKey{}, nil, 0},
+	17: {"StreamsGroupMetadata", groupIDKey{}, group.StreamsGroupValue{}, 0},
+	19: {"StreamsGroupMemberMetadata", memberKey{}, group.StreamsMemberValue{}, 0},
+	20: {"StreamsGroupTargetAssignmentMetadata", groupIDKey{}, group.StreamsTargetValue{}, 0},
+	21: {"StreamsGroupTargetAssignmentMember", memberKey{}, group.StreamsAssignment{}, 0},
+	22: {"StreamsGroupCurrentMemberAssignment", memberKey{}, group.StreamsCurrentValue{}, 0},
+	23: {"StreamsGroupTopology", groupIDKey{}, group.StreamsTopologyValue{}, 0},
 }
 
 var transactionSchema = recordSchema{"TransactionMetadata", transactionKey{}, transactionValue{}, 1}

@@ -121,12 +121,10 @@ type Feature struct {
 	From Level
 }
 
-// SupportedFeatures returns the features that this release advertises, sorted by name; those with Max 0 are omitted.
+// SupportedFeatures returns the features that this release advertises, sorted by name.
 // Stele can change voters at either kraft.version, so it stores an upgrade of that feature as a FeatureLevelRecord,
 // which Kafka nodes skip.
-func SupportedFeatures() []Feature {
-	return slices.DeleteFunc(slices.Clone(features), func(f Feature) bool { return f.Max == 0 })
-}
+func SupportedFeatures() []Feature { return slices.Clone(features) }
 
 var features = []Feature{
 	{FeatureELR, 0, 1, 1, LevelELRByDefault},
@@ -134,23 +132,18 @@ var features = []Feature{
 	{FeatureKRaftVersion, 0, 1, 0, LevelMin},
 	{FeatureMetadataVersion, int16(LevelMin), int16(LevelLatest), int16(LevelLatest), LevelMin},
 	{FeatureShare, 0, 2, 2, 28},
-	{FeatureStreams, 0, 0, 0, 29},
+	{FeatureStreams, 0, 1, 1, 29},
 	{FeatureTransaction, 0, 2, 2, 24},
 }
 
 // SupportedFeature returns a feature by name, or the range 0 to 0 and false if it is not advertised.
 func SupportedFeature(name string) (Feature, bool) {
 	for _, f := range features {
-		if f.Name == name && f.Max > 0 {
+		if f.Name == name {
 			return f, true
 		}
 	}
 	return Feature{Name: name}, false
-}
-
-// IsAbsentFeature reports whether name is a Kafka feature of which this release supports no level above 0.
-func IsAbsentFeature(name string) bool {
-	return slices.ContainsFunc(features, func(f Feature) bool { return f.Name == name && f.Max == 0 })
 }
 
 // UnsupportedFeatureError reports a finalized feature level that this release does not support.

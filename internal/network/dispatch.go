@@ -77,6 +77,12 @@ type Request struct {
 	builders                               chan struct{} // semaphore of boundResponse, while it is held
 }
 
+// ClientPort returns the source port of the connection, in decimal.
+func (r *Request) ClientPort() string {
+	_, port, _ := net.SplitHostPort(r.conn.remote)
+	return port
+}
+
 // Context ends when the client disconnects, the server shuts down, or the request is preempted.
 //
 // A handler needs it only to wait, and waiting is not request time (KIP-124). The call therefore stops the request's

@@ -156,6 +156,8 @@ func (n *Node) startBroker() error {
 			ConsumerSettings:     groupSettings(n.config, n.id, group.ConsumerType),
 			ShareMaxSize:         n.config.Int("group.share.max.size"),
 			ShareSettings:        groupSettings(n.config, n.id, group.ShareType),
+			StreamsMaxSize:       n.config.Int("group.streams.max.size"),
+			StreamsSettings:      streamsSettings(n.config, n.id),
 		},
 		Now: n.opts.Now, CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
 	})
@@ -177,6 +179,7 @@ func (n *Node) startBroker() error {
 	})
 	n.startTransactions()
 	n.startShareGroups()
+	n.startClientMetrics()
 	n.lag = broker.NewLagMonitor(n.broker, n.config.InterBrokerListener(), n.groups.Commits)
 	n.onStop(n.lag.Close)
 	n.image.Store(new(n.broker.Image))
@@ -223,15 +226,35 @@ func mayMigrate(c *config.Broker, direction string) bool {
 	return policy == "bidirectional" || policy == direction
 }
 
-// groupSettings returns a function that resolves the config of a group of the given type, falling back to the broker's.
+// groupValues resolves the config of a group, falling back to the broker's.
+func groupValues(image *metadata.Image, static *config.Broker, nodeID int32, id string) config.Values {
+	own := image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})
+	return broker.Layers(image, static, nodeID).Group(own)
+}
+
+func memberSettings(values config.Values, typ string) group.ConsumerSettings {
+	return group.ConsumerSettings{
+		SessionTimeout:     values.Duration(typ + ".session.timeout.ms"),
+		HeartbeatInterval:  values.Duration(typ + ".heartbeat.interval.ms"),
+		AssignmentInterval: values.Duration(typ + ".assignment.interval.ms"),
+	}
+}
+
+// groupSettings returns a function that resolves the settings of a consumer or share group.
 func groupSettings(static *config.Broker, nodeID int32, typ string) func(*metadata.Image, string) group.ConsumerSettings {
 	return func(image *metadata.Image, id string) group.ConsumerSettings {
-		own := image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})
-		values := broker.Layers(image, static, nodeID).Group(own)
-		return group.ConsumerSettings{
-			SessionTimeout:     values.Duration(typ + ".session.timeout.ms"),
-			HeartbeatInterval:  values.Duration(typ + ".heartbeat.interval.ms"),
-			AssignmentInterval: values.Duration(typ + ".assignment.interval.ms"),
+		return memberSettings(groupValues(image, static, nodeID, id), typ)
+	}
+}
+
+func streamsSettings(static *config.Broker, nodeID int32) func(*metadata.Image, string) group.StreamsSettings {
+	return func(image *metadata.Image, id string) group.StreamsSettings {
+		values := groupValues(image, static, nodeID, id)
+		return group.StreamsSettings{
+			ConsumerSettings: memberSettings(values, group.StreamsType),
+			InitialDelay:     values.Duration("streams.initial.rebalance.delay.ms"),
+			Standbys:         values.Int("streams.num.standby.replicas"),
+			RackTags:         values.List("streams.rack.aware.assignment.tags"),
 		}
 	}
 }

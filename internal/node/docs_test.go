@@ -198,7 +198,7 @@ func served() (map[int16]int16, map[int16]int16) {
 			onController[h.Key] = newest
 		}
 	}
-	for _, h := range server.NewBrokerAPI().Handlers() {
+	for _, h := range server.NewBrokerAPI().Handlers(true) {
 		add(h)
 	}
 	for _, h := range server.NewControllerAPI("").Handlers() {
@@ -221,12 +221,11 @@ func compatibilityPage() string {
 Generated from the protocol table and the handlers that a node registers; ` +
 		"`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
 
-Kafka's column is what Apache Kafka 4.4.0 advertises. Stele does not advertise unsupported APIs, so clients fall back or report a clear error.
+Kafka's column is what Apache Kafka 4.4.0 advertises. Like Kafka, Stele advertises GetTelemetrySubscriptions and PushTelemetry only if [client metrics](../how-to/client-metrics.md) have a destination.
 
 | key | API | Kafka 4.4 | clients | controllers |
 | --- | --- | --- | --- | --- |
 `)
-	count, missing := 0, 0
 	column := func(api wire.API, scope wire.Scope, versions map[int16]int16) string {
 		newest, ok := versions[api.Key]
 		switch {
@@ -247,16 +246,9 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. Stele does not advertise u
 			kafka = fmt.Sprint(api.Max)
 		}
 		clients, controllers := column(api, wire.ScopeBroker, onBroker), column(api, wire.ScopeController, onController)
-		if api.Scopes&wire.ScopeBroker != 0 {
-			if count++; clients == "not yet" {
-				missing++
-			}
-		}
 		fmt.Fprintf(&b, "| %d | %s | %s | %s | %s |\n", api.Key, api.Name, kafka, clients, controllers)
 	}
-	fmt.Fprintf(
-		&b, "\nOf the %d APIs that Kafka serves to clients, %d are served and %d are not yet. Produce is advertised from version 0, as Kafka does, and served from 3. APIs marked never belong to KRaft; Stele's controllers use their own Raft transport ([differences](differences.md)).\n\n## Features\n\n| feature | levels | level of a new cluster |\n| --- | --- | --- |\n",
-		count, count-missing, missing)
+	b.WriteString("\nProduce is advertised from version 0, as Kafka does, and served from 3. APIs marked never belong to KRaft; Stele's controllers use their own Raft transport ([differences](differences.md)).\n\n## Features\n\n| feature | levels | level of a new cluster |\n| --- | --- | --- |\n")
 	for _, f := range metadata.SupportedFeatures() {
 		fmt.Fprintf(&b, "| `%s` | %d-%d | %d |\n", f.Name, f.Min, f.Max, f.Default)
 	}

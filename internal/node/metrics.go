@@ -381,6 +381,7 @@ func (n *Node) collect(s telemetry.Sink) {
 		n.collectLag(s)
 		n.collectTransactions(s)
 		n.collectShares(s)
+		n.collectClientMetrics(s)
 		n.collectCoordinators(s)
 	}
 }

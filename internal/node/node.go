@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/clientmetrics"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/kafka"
@@ -58,6 +59,8 @@ type Node struct {
 	txnChannel       *broker.TxnChannel
 	shares           *sharefetch.Manager
 	shareCoordinator *coordinator.Shares
+	clientMetrics    *clientmetrics.Receiver // nil without client telemetry
+	metricsExporter  *clientmetrics.Exporter
 	shareChannel     *broker.ShareChannel
 	lag              *broker.LagMonitor
 	broker           *broker.Broker
@@ -188,7 +191,7 @@ func (n *Node) listen() error {
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()
 		opts.IsBroker = n.brokerAPI.IsBroker
-		opts.Handlers = append(opts.Handlers, n.brokerAPI.Handlers()...)
+		opts.Handlers = append(opts.Handlers, n.brokerAPI.Handlers(n.receivesClientMetrics())...)
 		for _, l := range n.config.ClientListeners() {
 			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeBroker))
 		}
@@ -370,7 +373,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		Groups: n.groups, Txns: n.txns, Txn: n.txnChannel, Tier: n.tier,
 		Shares: n.shares, ShareCoordinator: n.shareCoordinator, ShareChannel: n.shareChannel,
 		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
-		CheckSecurity: n.checkSecurityChange, Status: n.addStatus,
+		CheckSecurity: n.checkSecurityChange, Status: n.addStatus, ClientMetrics: n.clientMetrics,
 	})
 	if n.config.Bool("ledger.topic.enable") {
 		n.startLedgerWriter()

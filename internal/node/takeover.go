@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
@@ -35,9 +35,7 @@ type takeover struct {
 	clean bool
 	// problems block the takeover. kept lists data that is preserved but not supported.
 	problems, kept []string
-	// IDs of streams groups
-	otherGroups map[string]bool
-	unlock      func()
+	unlock         func()
 }
 
 // TakeoverError lists why Apache Kafka's directories cannot be taken over. They were not modified.
@@ -66,7 +64,6 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 	}
 	t := &takeover{
 		fs: n.fs, self: n.Identity(), log: found, logDirs: n.config.LogDirs(), ids: map[kafka.UUID]string{},
-		otherGroups: map[string]bool{},
 	}
 	for dir, id := range n.plan.IDs {
 		if slices.Contains(n.plan.Fresh(), dir) {
@@ -127,7 +124,7 @@ func (n *Node) checkBrokerTakeover() error {
 	if text, err := vfs.ReadFile(n.fs, marker); err == nil && string(text) == checked {
 		return nil
 	}
-	t := &takeover{fs: n.fs, dirs: []string{n.plan.MetadataDir}, otherGroups: map[string]bool{}}
+	t := &takeover{fs: n.fs, dirs: []string{n.plan.MetadataDir}}
 	if err := t.lock(); err != nil {
 		return err
 	}
@@ -209,10 +206,6 @@ func (t *takeover) check(ctx context.Context) error {
 				return err
 			}
 		}
-	}
-	if n := len(t.otherGroups); n > 0 {
-		t.keep("records of %d streams groups without members: %s", n,
-			strings.Join(slices.Sorted(maps.Keys(t.otherGroups)), " "))
 	}
 	return nil
 }
@@ -320,46 +313,19 @@ func (t *takeover) latestValues(name, dir string, wanted func(key []byte) bool) 
 	return values, err
 }
 
-// memberKeys maps the __consumer_offsets key types of unsupported group members to the group type.
-var memberKeys = map[int16]string{19: "streams"}
-
-// servedGroupKey reports whether a key type belongs to offsets, classic groups, KIP-848 groups or share groups.
-func servedGroupKey(typ int16) bool { return typ <= 16 }
-
-// groups records a problem for each streams group that has members.
+// groups records a problem for each group record that cannot be decoded. The coordinator skips records of unknown types.
 func (t *takeover) groups(name, dir string) error {
-	values, err := t.latestValues(name, dir, func(key []byte) bool {
-		typ, _, ok := groupKey(key)
-		return ok && !servedGroupKey(typ)
-	})
+	// Offsets are by far the most records, and would all have to be held in memory.
+	values, err := t.latestValues(name, dir, func(key []byte) bool { return len(key) > 1 && key[1] > 1 })
 	if err != nil {
 		return err
 	}
-	members := map[string]int{}
-	for key := range values {
-		typ, group, _ := groupKey([]byte(key))
-		t.otherGroups[group] = true
-		if kind := memberKeys[typ]; kind != "" {
-			members[kind+" group "+group]++
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		if _, err := group.DecodeRecord([]byte(key), values[key]); errors.As(err, new(*group.CorruptRecordError)) {
+			t.problem("partition %s has a record that cannot be read: key %x: %v", name, key, err)
 		}
 	}
-	for _, group := range slices.Sorted(maps.Keys(members)) {
-		t.problem("%s has %d members: this version does not serve streams groups; stop them under Apache Kafka first",
-			group, members[group])
-	}
 	return nil
-}
-
-// groupKey parses the type and group ID of a __consumer_offsets key.
-func groupKey(key []byte) (typ int16, group string, ok bool) {
-	if len(key) < 4 {
-		return 0, "", false
-	}
-	n := int(binary.BigEndian.Uint16(key[2:]))
-	if n > len(key)-4 {
-		return 0, "", false
-	}
-	return int16(binary.BigEndian.Uint16(key)), string(key[4 : 4+n]), true
 }
 
 // transactions records a problem for each transaction state record that cannot be decoded.

@@ -2,6 +2,7 @@ package record
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"sync"
 
@@ -18,6 +19,24 @@ type decompressor interface {
 	reset(payload []byte, max int64)
 	// release returns the decompressor to its pool.
 	release()
+}
+
+// ErrDecompressedTooLarge is returned by Decompress for data beyond its limit.
+var ErrDecompressedTooLarge = errors.New("the decompressed data exceeds the limit")
+
+// Decompress decodes payload, which has the framing of a batch's records but any content. c must be known. The result
+// has at most limit bytes, and is payload itself if c is None.
+func Decompress(c Codec, payload []byte, limit int64) (data []byte, err error) {
+	if data = payload; c != None {
+		d := acquireDecompressor(c)
+		defer d.release()
+		d.reset(payload, limit)
+		data, err = io.ReadAll(io.LimitReader(d, limit+1))
+	}
+	if int64(len(data)) > limit || errors.Is(err, errTooMuchData) {
+		return nil, ErrDecompressedTooLarge
+	}
+	return data, err
 }
 
 func acquireDecompressor(c Codec) decompressor {

@@ -30,6 +30,7 @@ const (
 	controlPlane                       // see network.Handler.ControlPlane
 	// requires CLUSTER_ACTION on the cluster; other handlers authorize for themselves
 	clusterAction
+	clientMetrics // served only if client metrics have a destination, as in Kafka
 )
 
 // apiTable lists the Kafka APIs that Stele serves, except ApiVersions, which package network derives from this list.
@@ -56,6 +57,9 @@ func apiTable() []api {
 		{key: kmsg.ListGroups, broker: typed((*brokerAPI).listGroups), flags: largeResponse},
 		{key: kmsg.ConsumerGroupHeartbeat, broker: typed((*brokerAPI).consumerGroupHeartbeat)},
 		{key: kmsg.ConsumerGroupDescribe, broker: typed((*brokerAPI).consumerGroupDescribe), flags: largeResponse},
+		{key: kmsg.StreamsGroupHeartbeat, broker: typed((*brokerAPI).streamsGroupHeartbeat)},
+		{key: kmsg.StreamsGroupDescribe, broker: typed((*brokerAPI).streamsGroupDescribe), flags: largeResponse},
+		{key: kmsg.StreamsGroupTopologyDescriptionUpdate, broker: typed((*brokerAPI).updateTopologyDescription)},
 		{key: kmsg.ShareGroupHeartbeat, broker: typed((*brokerAPI).shareGroupHeartbeat)},
 		{key: kmsg.ShareGroupDescribe, broker: typed((*brokerAPI).shareGroupDescribe), flags: largeResponse},
 		{key: kmsg.ShareFetch, broker: (*brokerAPI).handleShareFetch},
@@ -72,6 +76,8 @@ func apiTable() []api {
 		},
 		{key: kmsg.AlterShareGroupOffsets, broker: typed((*brokerAPI).alterShareGroupOffsets)},
 		{key: kmsg.DeleteShareGroupOffsets, broker: typed((*brokerAPI).deleteShareGroupOffsets)},
+		{key: kmsg.GetTelemetrySubscriptions, broker: typed((*brokerAPI).getTelemetrySubscriptions), flags: clientMetrics},
+		{key: kmsg.PushTelemetry, broker: typed((*brokerAPI).pushTelemetry), flags: clientMetrics},
 		{key: kmsg.DeleteGroups, broker: typed((*brokerAPI).deleteGroups)},
 		{key: kmsg.OffsetDelete, broker: typed((*brokerAPI).offsetDelete)},
 		{key: kmsg.DeleteRecords, broker: typed((*brokerAPI).deleteRecords)},
@@ -222,14 +228,14 @@ func (row api) handler(
 	}
 }
 
-// Handlers returns the handlers for broker listeners.
-func (b *BrokerAPI) Handlers() []network.Handler {
+// Handlers returns the handlers for broker listeners. With telemetry, Open requires Node.ClientMetrics.
+func (b *BrokerAPI) Handlers(telemetry bool) []network.Handler {
 	var handlers []network.Handler
 	for _, row := range apiTable() {
 		if row.broker == nil && row.flags&forwardable != 0 {
 			row.broker = (*brokerAPI).forward
 		}
-		if row.broker != nil {
+		if row.broker != nil && (telemetry || row.flags&clientMetrics == 0) {
 			handle := func(r *network.Request) network.Response { return row.broker(b.node, r) }
 			handlers = append(handlers, row.handler(wire.ScopeBroker, b.opened, handle))
 		}

@@ -227,14 +227,11 @@ func (a *ControllerAPI) updateFeatures(r *network.Request) (kmsg.Response, error
 	}
 	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
-	reply, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+	_, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		return c.UpdateFeatures(controller.At{Now: now, Next: next}, req), nil
 	})
 	if err != nil {
 		return nil, err
-	}
-	if skipped := reply.(controller.UpdateFeaturesReply).Skipped; len(skipped) > 0 && !req.ValidateOnly {
-		a.node.Logger.Warn("release upgrade left unsupported features at level 0", "features", skipped)
 	}
 	if req.Version <= 1 {
 		for _, u := range req.FeatureUpdates {

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/clientmetrics"
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
@@ -78,6 +79,7 @@ var sentinels = []struct {
 	{group.ErrInconsistentGroupProtocol, kerr.InconsistentGroupProtocol},
 	{group.ErrInvalidGroupID, kerr.InvalidGroupID},
 	{group.ErrInvalidSessionTimeout, kerr.InvalidSessionTimeout},
+	{group.ErrInvalidTopology, kerr.StreamsInvalidTopology},
 	{group.ErrMemberIDRequired, kerr.MemberIDRequired},
 	{group.ErrNonEmptyGroup, kerr.NonEmptyGroup},
 	{group.ErrNotCoordinator, kerr.NotCoordinator},
@@ -99,6 +101,13 @@ var sentinels = []struct {
 	{sharefetch.ErrInvalidSessionEpoch, kerr.InvalidShareSessionEpoch},
 	{sharefetch.ErrSessionLimitReached, kerr.ShareSessionLimitReached},
 	{sharefetch.ErrUnreadable, kerr.KafkaStorageError},
+
+	{clientmetrics.ErrInvalidInstance, kerr.InvalidRequest},
+	{clientmetrics.ErrThrottled, kerr.ThrottlingQuotaExceeded},
+	{clientmetrics.ErrUnknownSubscription, kerr.UnknownSubscriptionID},
+	{clientmetrics.ErrUnknownCompression, kerr.UnsupportedCompressionType},
+	{clientmetrics.ErrTooLarge, kerr.TelemetryTooLarge},
+	{clientmetrics.ErrMalformed, kerr.InvalidRecord},
 
 	{txn.ErrConcurrentTransactions, kerr.ConcurrentTransactions},
 	{txn.ErrInvalidProducerIDMapping, kerr.InvalidProducerIDMapping},

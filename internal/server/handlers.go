@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/clientmetrics"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/kafka"
@@ -39,6 +40,8 @@ type Node struct {
 	Shares           *sharefetch.Manager
 	ShareCoordinator *coordinator.Shares
 	ShareChannel     *broker.ShareChannel
+
+	ClientMetrics *clientmetrics.Receiver // nil without client telemetry
 
 	CheckSecurity SecurityCheck
 	Status        func(*wire.NodeStatus) // adds the state of the controller and the listeners; optional

@@ -1,10 +1,12 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -27,6 +29,9 @@ const createTimeout = 30 * time.Second
 const (
 	createBatchSize     = 1000  // topics in one request to the controller
 	maxPendingCreations = 10000 // pending topics; further ones wait for a client retry
+
+	maxRememberedFailures = 1000
+	failureRetention      = 10 * time.Second
 )
 
 // topicCreation creates missing topics in the background, with at most one request in flight per topic. stop ends its
@@ -38,6 +43,7 @@ type topicCreation struct {
 
 	mu       sync.Mutex
 	inFlight map[string]bool
+	failures map[string]creationFailure
 	running  sync.WaitGroup
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -45,7 +51,10 @@ type topicCreation struct {
 
 func newTopicCreation(b *broker.Broker, c *config.Broker, logger *slog.Logger) *topicCreation {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &topicCreation{broker: b, config: c, logger: logger, inFlight: map[string]bool{}, ctx: ctx, cancel: cancel}
+	return &topicCreation{
+		broker: b, config: c, logger: logger, inFlight: map[string]bool{}, failures: map[string]creationFailure{},
+		ctx: ctx, cancel: cancel,
+	}
 }
 
 func (t *topicCreation) stop() {
@@ -55,21 +64,31 @@ func (t *topicCreation) stop() {
 	t.running.Wait()
 }
 
-// forClient creates topics with the client's principal. The controller's defaults apply unless this broker sets
-// num.partitions or default.replication.factor.
+// forClient creates topics with default settings and the client's principal.
 func (t *topicCreation) forClient(r *network.Request, names []string) {
-	topics := make([]kmsg.CreateTopicsRequestTopic, 0, len(names))
-	for _, name := range names {
-		topic := kmsg.NewCreateTopicsRequestTopic()
-		topic.Topic, topic.NumPartitions, topic.ReplicationFactor = name, -1, -1
-		if t.config.IsSet("num.partitions") {
-			topic.NumPartitions = int32(t.config.Int("num.partitions"))
-		}
-		if t.config.IsSet("default.replication.factor") {
-			topic.ReplicationFactor = int16(t.config.Int("default.replication.factor"))
-		}
-		topics = append(topics, topic)
+	topics := make([]kmsg.CreateTopicsRequestTopic, len(names))
+	for i, name := range names {
+		topics[i] = t.withDefaults(name)
 	}
+	t.asClient(r, topics)
+}
+
+// withDefaults returns a topic with the controller's defaults, unless this broker sets num.partitions or
+// default.replication.factor.
+func (t *topicCreation) withDefaults(name string) kmsg.CreateTopicsRequestTopic {
+	topic := kmsg.NewCreateTopicsRequestTopic()
+	topic.Topic, topic.NumPartitions, topic.ReplicationFactor = name, -1, -1
+	if t.config.IsSet("num.partitions") {
+		topic.NumPartitions = int32(t.config.Int("num.partitions"))
+	}
+	if t.config.IsSet("default.replication.factor") {
+		topic.ReplicationFactor = int16(t.config.Int("default.replication.factor"))
+	}
+	return topic
+}
+
+// asClient creates topics with the client's principal.
+func (t *topicCreation) asClient(r *network.Request, topics []kmsg.CreateTopicsRequestTopic) {
 	client := broker.Forwarded{
 		PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 	}
@@ -88,8 +107,41 @@ func (t *topicCreation) forClient(r *network.Request, names []string) {
 				ledger.Record(t.logger, created)
 			}
 		}
+		t.rememberFailures(resp.Topics)
 		return resp, nil
 	})
+}
+
+// A creationFailure is the controller's reason for rejecting a topic.
+type creationFailure struct {
+	reason string
+	at     time.Time
+}
+
+func (f creationFailure) expired() bool { return time.Since(f.at) > failureRetention }
+
+func (t *topicCreation) rememberFailures(topics []kmsg.CreateTopicsResponseTopic) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.failures, func(_ string, f creationFailure) bool { return f.expired() })
+	for i := range topics {
+		topic := &topics[i]
+		err := kerr.TypedErrorForCode(topic.ErrorCode)
+		if err != nil && err != kerr.TopicAlreadyExists && len(t.failures) < maxRememberedFailures {
+			reason := fmt.Sprintf("%s: %.300s", err.Message, *cmp.Or(topic.ErrorMessage, &err.Description))
+			t.failures[topic.Topic] = creationFailure{reason, time.Now()}
+		}
+	}
+}
+
+// recentFailure returns why a client's attempt to create a topic has failed within failureRetention, or "".
+func (t *topicCreation) recentFailure(name string) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f, ok := t.failures[name]; ok && !f.expired() {
+		return f.reason
+	}
+	return ""
 }
 
 // createFunc sends a request to the active controller.

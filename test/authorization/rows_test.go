@@ -59,7 +59,7 @@ func (r row) on(scope wire.Scope) row {
 
 func rows() []row {
 	return slices.Concat(recordRows(), topicRows(), groupRows(), transactionRows(), configRows(), clusterRows(),
-		securityRows(), controllerRows(), shareRows())
+		securityRows(), controllerRows(), shareRows(), streamsRows())
 }
 
 func allowACL(

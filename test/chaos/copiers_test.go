@@ -70,7 +70,9 @@ type application struct {
 	starts, killed int
 }
 
-// applications returns a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka
+const streamsInstances = 3
+
+// applications returns a word count in a streams group, and two copiers on each of three clients. Those of librdkafka
 // speak one group protocol each, so that their group is converted whenever one of them is lost.
 func applications(t *testing.T, dir, bootstrap string) []*application {
 	interop := filepath.Join("..", "interop")
@@ -90,12 +92,16 @@ func applications(t *testing.T, dir, bootstrap string) []*application {
 	}
 	// a JVM that is killed leaves its native libraries there
 	java := []string{script, "java", "-Djava.io.tmpdir=" + dir, "-cp", classes}
-	all := []*application{
-		{
-			name: "streams",
-			command: append(java, "StreamsApp", bootstrap, "count", linesTopic, countsTopic,
-				filepath.Join(dir, "state"), "exactly_once_v2"),
-		},
+	var all []*application
+	for i := range streamsInstances {
+		name := fmt.Sprint("streams-", i)
+		all = append(all, &application{
+			name: name,
+			command: slices.Concat(java, []string{
+				"StreamsApp", bootstrap, "count", linesTopic, countsTopic, filepath.Join(dir, name), "exactly_once_v2",
+				name + ":80",
+			}),
+		})
 	}
 	copiers := func(client string, command []string, protocols ...string) {
 		for i, protocol := range protocols {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 const (
@@ -36,7 +38,9 @@ func TestExactlyOnce(t *testing.T) {
 	c := newCluster(t, "group.consumer.min.session.timeout.ms=6000", "group.consumer.session.timeout.ms=6000",
 		"group.consumer.min.heartbeat.interval.ms=500",
 		"group.consumer.heartbeat.interval.ms=500", "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",
-		"leader.imbalance.check.interval.seconds=5")
+		"leader.imbalance.check.interval.seconds=5", "group.streams.min.session.timeout.ms=10000",
+		"group.streams.session.timeout.ms=10000", "group.streams.min.heartbeat.interval.ms=500",
+		"group.streams.heartbeat.interval.ms=500", "group.streams.num.standby.replicas=1")
 	apps := applications(t, c.front.dir, strings.Join(c.front.seeds, ","))
 	c.start()
 	topics := append([]string{linesTopic}, outputTopics...)
@@ -50,7 +54,7 @@ func TestExactlyOnce(t *testing.T) {
 	stopApplications := background(t, supervisors...)
 	in, out := &lineWriter{t: t, client: c.front.client(kgo.DefaultProduceTopic(linesTopic))}, newOutput(c)
 	in.write(30)
-	out.await("before any fault", func() error { return out.equals(in.lines) })
+	out.await("before any fault", func() error { return errors.Join(out.equals(in.lines), out.standbysRun()) })
 
 	turns := rand.New(rand.NewPCG(random.Uint64(), 0))
 	stopLoad := background(t, func(ctx context.Context) {
@@ -61,7 +65,8 @@ func TestExactlyOnce(t *testing.T) {
 		for order, n := turns.Perm(len(apps)), 0; pause(ctx,
 			time.Duration(2000+turns.IntN(8000))*time.Millisecond); n++ {
 			// Streams restores its state after each kill, so it is killed less often to let it make progress.
-			if a, turn := apps[order[n%len(apps)]], n/len(apps); a.name != "streams" || turn%3 == 1 {
+			if a, turn := apps[order[n%len(apps)]], n/len(apps); !strings.HasPrefix(a.name, "streams") ||
+				turn%streamsInstances == order[n%len(apps)] {
 				a.kill()
 			}
 		}
@@ -71,6 +76,7 @@ func TestExactlyOnce(t *testing.T) {
 	stopLoad()
 	t.Logf("markers read under fire: commits %v, aborts %v", out.commits, out.aborts)
 	out.await("after the last fault", func() error { return out.equals(in.lines) })
+	out.await("with standby tasks again", out.standbysRun)
 	stopApplications()
 	out.await("after the applications have ended", out.atEnd)
 	if err := out.equals(in.lines); err != nil {
@@ -220,6 +226,22 @@ func (o *output) equals(lines []string) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// standbysRun returns an error unless the word count is a stable streams group of three processes, in which each of the
+// three stateful tasks has a standby.
+func (o *output) standbysRun() error {
+	g, err := admin.DescribeGroup(o.t.Context(), o.client, "count")
+	processes, standbys := map[string]bool{}, 0
+	for _, m := range g.Members {
+		if m.Tasks != nil {
+			processes[m.Tasks.Process], standbys = true, standbys+len(m.Tasks.Standby)
+		}
+	}
+	if err == nil && (g.State != "Stable" || len(processes) != streamsInstances || standbys != 3) {
+		err = fmt.Errorf("the streams group is %s with %d processes and %d standby tasks", g.State, len(processes), standbys)
+	}
+	return err
 }
 
 // atEnd returns an error if the consumer is below a high watermark, as it is behind an open transaction.

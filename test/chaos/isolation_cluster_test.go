@@ -53,6 +53,7 @@ func newLimitedCluster(t *testing.T) *limitedCluster {
 		n := newNode(t)
 		n.wrap, n.settings = wrap, []string{
 			fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://%s", n.addr(), c.controllers[i]), "http.listen=",
+			"client.telemetry.otlp.url=http://127.0.0.1:1/v1/metrics",
 			fmt.Sprint("node.id=", i+1), "cluster.id=chaos", "controller.quorum.voters=" + strings.Join(voters, ","),
 		}
 		n.start()

@@ -89,6 +89,12 @@ var hostileRequests = map[kmsg.Key][]fields{
 	kmsg.AlterShareGroupOffsets:     {{"GroupID": "reset-#"}},
 	kmsg.DeleteShareGroupOffsets:    {{"GroupID": "reset-#"}},
 
+	kmsg.StreamsGroupHeartbeat:                 {joinStreams("streams-#"), joinStreams("streams")},
+	kmsg.StreamsGroupDescribe:                  {{"Groups": "streams"}},
+	kmsg.StreamsGroupTopologyDescriptionUpdate: {{"Group": "streams"}},
+	kmsg.GetTelemetrySubscriptions:             {{}},
+	kmsg.PushTelemetry:                         {{}},
+
 	kmsg.InitProducerID:       {{"TransactionalID": "init-#"}},
 	kmsg.AddPartitionsToTxn:   {{"Version": 3}, {}},
 	kmsg.AddOffsetsToTxn:      {{}},
@@ -158,6 +164,20 @@ func newTopic(partitions int) fields {
 func joinConsumer(group string, more fields) fields {
 	more["Group"], more["MemberID"], more["Topics"] = group, "m", []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 	return more
+}
+
+func joinStreams(group string) fields {
+	none := []kmsg.TaskIDs{}
+	subtopology := kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{SourceTopics: []string{"wide"}}
+	topology := &kmsg.StreamsGroupHeartbeatRequestTopology{}
+	for i := range 10 {
+		subtopology.SubtopologyID = strconv.Itoa(i)
+		topology.Subtopologies = append(topology.Subtopologies, subtopology)
+	}
+	return fields{
+		"Group": group, "MemberID": "#", "ProcessID": "#", "Topology": topology, "SubtopologyID": "0",
+		"ActiveTasks": none, "StandbyTasks": none, "WarmupTasks": none,
+	}
 }
 
 func numbers(n int) string {

@@ -25,15 +25,6 @@ type Difference struct {
 
 // Accepted lists the accepted differences. The compatibility page in docs is generated from it.
 var Accepted = []Difference{
-	{"unserved-apis", "Kafka's ApiVersions lists APIs and features that Stele does not implement yet", "Stele advertises only the APIs that it implements; see the table above", always,
-		func(f Finding) bool {
-			if f.Key != apiVersions {
-				return false
-			}
-			return f.at("ApiKeys[]") && f.Stele == absent && !slices.Contains(NodeKeys, int16(f.kafkaInt("ApiKey"))) || f.at("ApiKeys[] (count)") ||
-				f.at("SupportedFeatures[]", "FinalizedFeatures[]") && f.Stele == absent && slices.Contains(unservedFeatures, f.kafkaText("Name")) ||
-				f.at("SupportedFeatures[] (count)", "FinalizedFeatures[] (count)")
-		}},
 	{"message-text", "The wording of error messages and config documentation differs", "These texts are for people; clients act on the error code", always,
 		func(f Finding) bool {
 			return f.ends("ErrorMessage", "Documentation") && f.Kafka != null && f.Stele != null && (f.Kafka == `""`) == (f.Stele == `""`)
@@ -210,19 +201,16 @@ const (
 )
 
 const (
-	produce     = 0
-	fetch       = 1
-	apiVersions = 18
+	produce = 0
+	fetch   = 1
 
 	null   = "null"
 	absent = "(absent)"
 )
 
 // NodeKeys lists the API keys that are compared. It excludes the transaction coordinator, security, newer group
-// protocol and share group APIs; test/queues compares the latter.
+// protocol share group and streams group APIs; test/queues and test/streams compare the last two.
 var NodeKeys = []int16{0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 27, 32, 33, 35, 37, 42, 44, 47, 48, 49, 55, 57, 60, 61, 74, 75}
-
-var unservedFeatures = []string{"transaction.version", "group.version", "streams.version"}
 
 var ownSettings = []string{"listeners", "advertised.listeners", "log.dirs", "log.dir", "controller.quorum.voters", "controller.quorum.bootstrap.servers", "node.id", "broker.id"}
 

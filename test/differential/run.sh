@@ -8,6 +8,6 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
 ../interop/install.sh
-[ $# -gt 0 ] || "${GO:-go}" test -vet=off -tags interop -count=1 -run TestKafka -p 1 ../authorization ../queues
+[ $# -gt 0 ] || "${GO:-go}" test -vet=off -tags interop -count=1 -run TestKafka -p 1 ../authorization ../queues ../streams
 # Without a package argument go test prints the coverage table even if the run passes.
 exec "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 15m "$@"

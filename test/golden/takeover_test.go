@@ -260,7 +260,7 @@ func TestTakeoverOfAnOpenTransaction(t *testing.T) {
 	n.stop(t)
 }
 
-// Takeover reports all blockers together: members of unsupported group types and missing partition directories. It also
+// Takeover reports all blockers together: unreadable group records and missing partition directories. It also
 // rejects a missing metadata log.
 func TestTakeoverRejectsUnsupportedState(t *testing.T) {
 	t.Parallel()
@@ -294,11 +294,11 @@ func TestTakeoverRejectsUnsupportedState(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "codecs-1")); err != nil {
 		t.Fatal(err)
 	}
-	rejectedAs(t, "broker", dir, "streams group streamers has 1 members")
-	rejected(t, dir, "streams group streamers has 1 members",
+	rejectedAs(t, "broker", dir, "record of type 19")
+	rejected(t, dir, "record of type 19",
 		"partition codecs-1 has no directory")
 	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set",
-		"http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
+		"http.listen=").CombinedOutput(); strings.Count(string(out), "record of type 19") != 1 {
 		t.Errorf("a member that left is in the way:\n%s", out)
 	}
 	// Without a metadata log the partitions cannot be identified.

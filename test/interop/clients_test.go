@@ -23,9 +23,6 @@ var codecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 // limit is a known client limitation. The scenario still runs, and must fail with an error that contains errorText.
 type limit struct{ why, errorText string }
 
-// retriesForever lists clients that silently retry an unsupported API. They are not required to fail fast.
-var retriesForever = map[string]map[string]bool{} // client -> scenario
-
 // limits is indexed by client and scenario. A trailing * matches any suffix.
 var limits = map[string]map[string]limit{
 	"kafka-console": {
@@ -106,7 +103,6 @@ func differ(where, how string) error {
 type suite struct {
 	target  target
 	clients []client
-	served  capabilities
 }
 
 func newSuite(t *testing.T, target target) *suite {
@@ -125,7 +121,7 @@ func newSuite(t *testing.T, target target) *suite {
 		of := regexp.MustCompile(some)
 		clients = slices.DeleteFunc(clients, func(c client) bool { return !of.MatchString(c.name()) })
 	}
-	return &suite{target, clients, mustCapabilities(t, addr)}
+	return &suite{target, clients}
 }
 
 // check runs one scenario for one client and counts it.
@@ -133,24 +129,13 @@ func (s *suite) check(t *testing.T, c client, scenario string, f func(ctx contex
 	t.Helper()
 	timeout := 60 * time.Second
 	l, row, limited := limitOf(c.name(), scenario)
-	gap, missing := s.served.missing(scenario)
-	if limited || missing {
+	if limited {
 		timeout = 30 * time.Second
-	}
-	waits := missing && retriesForever[c.name()][scenario]
-	if waits {
-		timeout = 5 * time.Second
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	err := f(ctx)
 	switch {
-	case waits && err != nil:
-	case missing && !errors.Is(err, errCannot):
-		if err := failedFast(ctx, err); err != nil {
-			t.Errorf("%s %s, without %s: %v", c.name(), scenario, gap.capability, err)
-			results.add(c.name(), scenario, false)
-		}
 	case limited && err == nil:
 		t.Errorf("%s %s: passed, but is listed as a client limitation (%s)", c.name(), scenario, l.why)
 		results.add(c.name(), scenario, false)

@@ -30,7 +30,6 @@ func TestDump(t *testing.T) {
 	target := newTarget(t, "log.index.size.max.bytes=4096", "metadata.log.max.record.bytes.between.snapshots=4000")
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Minute)
 	defer cancel()
-	served := mustCapabilities(t, target.Addr())
 	want, err := mixedWorkload(ctx, t, target)
 	if err != nil {
 		t.Fatal(err)
@@ -86,12 +85,7 @@ func TestDump(t *testing.T) {
 		}
 		return err
 	})
-	checkServed := func(name string, f func() error) {
-		if _, missing := served.missing(name); !missing {
-			check(name, f)
-		}
-	}
-	checkServed("transaction-indexes", func() error {
+	check("transaction-indexes", func() error {
 		out, err := d.dump(ctx, d.files["txnindex"])
 		if err == nil && !strings.Contains(out, "lastStableOffset: ") {
 			err = errors.New("no aborted transaction in any index")
@@ -128,7 +122,7 @@ func TestDump(t *testing.T) {
 	if err := d.seesDamage(ctx); err != nil {
 		t.Error(err)
 	}
-	checkServed("transactions", func() error {
+	check("transactions", func() error {
 		out, err := d.dump(ctx, d.files["transactions"], "--transaction-log-decoder", "--deep-iteration")
 		for _, w := range []string{
 			`"transactionalId":"dump-tx"`, `"transactionStatus":"CompleteAbort"`,

@@ -49,9 +49,8 @@ type outcome struct {
 	passed map[string][]string // client -> scenarios
 	failed map[string][]string
 	cannot map[string]map[string]string // client -> scenario -> why
-	gaps   []gap                        // features that the target lacks
 
-	adminMethods []string // Admin methods that need those features
+	adminMethods []string // Admin methods that need an API that the target does not advertise
 }
 
 var results = &outcome{
@@ -77,12 +76,6 @@ func (o *outcome) addCannot(client, scenario, why string) {
 	o.cannot[client][scenario] = why
 }
 
-func (o *outcome) addGap(g gap) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.gaps = append(o.gaps, g)
-}
-
 func (o *outcome) addUnserved(methods []string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -99,7 +92,7 @@ func (o *outcome) report() string {
 	for c := range o.failed {
 		names[c] = true
 	}
-	if len(names) == 0 && len(o.gaps) == 0 {
+	if len(names) == 0 {
 		return ""
 	}
 	var s strings.Builder
@@ -123,11 +116,8 @@ func (o *outcome) report() string {
 			fmt.Fprintf(&s, "%-18s %-20s %s\n", c, scenario, o.cannot[c][scenario])
 		}
 	}
-	if len(o.gaps) > 0 {
-		s.WriteString(reportGaps(o.gaps))
-	}
 	if len(o.adminMethods) > 0 {
-		fmt.Fprintf(&s, "\nmethods of Kafka's Admin whose API is not served yet, tried and refused:\n%s\n",
+		fmt.Fprintf(&s, "\nmethods of Kafka's Admin whose API is not advertised, tried and refused:\n%s\n",
 			strings.Join(o.adminMethods, "\n"))
 	}
 	return s.String()

@@ -22,7 +22,6 @@ func init() {
 	limits["confluent-kafka-pypi"] = map[string]limit{
 		"admin-delete-group-offset": {"confluent-kafka has no OffsetDelete", errCannot.Error()},
 	}
-	retriesForever["confluent-kafka-pypi"] = map[string]bool{"rebalance-consumer": true}
 	limits["kafka-python"] = map[string]limit{
 		"rebalance-consumer": {"kafka-python knows classic groups only", errCannot.Error()},
 		"write-both-null": {

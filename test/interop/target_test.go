@@ -64,14 +64,6 @@ func newTarget(t *testing.T, settings ...string) target {
 	return n
 }
 
-func moduleRoot() (string, error) {
-	script, err := reference.Script()
-	if err != nil {
-		return "", err
-	}
-	return filepath.Dir(filepath.Dir(filepath.Dir(script))), nil
-}
-
 // stele is one `stele serve` process.
 type stele struct {
 	dir, logPath       string

@@ -32,7 +32,6 @@ func TestTools(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Three records of a transaction and its marker.
-	served := mustCapabilities(t, target.Addr())
 	more := batch{topic: "tools", codec: "none", records: plainRecords("more")[:3], transactionalID: "tools-tx"}
 	if err := f.produce(ctx, more); err != nil {
 		t.Fatal(err)
@@ -264,16 +263,6 @@ func TestTools(t *testing.T) {
 			return slices.Concat([]string{"tool", r.tool}, r.at, strings.Fields(more))
 		}
 		args := command(r.args)
-		if gap, missing := served.missing(r.name); missing {
-			short, done := context.WithTimeout(ctx, 30*time.Second)
-			_, err := reference.Run(short, args...)
-			if err := failedFast(short, err); err != nil {
-				t.Errorf("%s, without %s: %v", r.name, gap.capability, err)
-				results.add("kafka-tools", r.name, false)
-			}
-			done()
-			continue
-		}
 		out, err := reference.Run(ctx, args...)
 		problem := checkOutput(out, err, r.fails, r.want)
 		if problem != "" && r.again != "" {

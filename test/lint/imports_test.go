@@ -69,6 +69,7 @@ var layers = []layer{
 	{"quorum", "codec ledger controller metadata log record epoch wire vfs", 0},
 	{"coordinator", "ledger shard group txn share replica replica/core metadata record", 0},
 	{"sharefetch", "ledger log metadata record replica replica/core shard share tier wire", 0},
+	{"clientmetrics", "config metadata record", 0},
 	{"broker", "*", 0},
 	{"network", "wire ledger security security/authn config telemetry", 0},
 	{"server", "*", 0},

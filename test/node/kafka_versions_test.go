@@ -11,14 +11,8 @@ import (
 
 // notYet maps the APIs that Apache Kafka advertises and Stele does not to the capability that they belong to.
 var notYet = map[int16]string{
-	88: "streams groups", 89: "streams groups", 93: "streams groups",
 	52: "never: Kafka's own consensus", 53: "never: Kafka's own consensus", 54: "never: Kafka's own consensus",
 	82: "never: Kafka's own consensus",
-}
-
-// featuresNotYet is the equivalent of notYet for feature flags.
-var featuresNotYet = map[string]string{
-	"streams.version": "streams groups",
 }
 
 // recordedVersions loads a recorded Apache Kafka ApiVersions response.
@@ -42,7 +36,7 @@ func recordedVersions(t *testing.T, name string, version int16) *kmsg.ApiVersion
 
 func TestSameVersionsAsKafka(t *testing.T) {
 	// On both listeners, ApiVersions advertises exactly Apache Kafka's keys, version ranges and features, except those
-	// in notYet and featuresNotYet.
+	// in notYet, which are all on the controller listener.
 	t.Parallel()
 	n := start(t)
 	for listener, dial := range map[string]func() *client{
@@ -94,7 +88,7 @@ func sameFeatures(t *testing.T, kafka, ours *kmsg.ApiVersionsResponse) {
 	for _, f := range kafka.SupportedFeatures {
 		got, ok := supported[f.Name]
 		delete(supported, f.Name)
-		if why := featuresNotYet[f.Name]; ok == (why != "") || ok && got != [2]int16{f.MinVersion, f.MaxVersion} {
+		if !ok || got != [2]int16{f.MinVersion, f.MaxVersion} {
 			t.Errorf("v%d: feature %s is %v, there %t, at Kafka %d to %d", ours.Version, f.Name, got, ok, f.MinVersion,
 				f.MaxVersion)
 		}
@@ -106,8 +100,7 @@ func sameFeatures(t *testing.T, kafka, ours *kmsg.ApiVersionsResponse) {
 	for _, f := range kafka.FinalizedFeatures {
 		got, ok := finalized[f.Name]
 		delete(finalized, f.Name)
-		if why := featuresNotYet[f.Name]; ok == (why != "") ||
-			ok && got != [2]int16{f.MinVersionLevel, f.MaxVersionLevel} {
+		if !ok || got != [2]int16{f.MinVersionLevel, f.MaxVersionLevel} {
 			t.Errorf("v%d: feature %s is finalized at %v, there %t, at Kafka at %d", ours.Version, f.Name, got, ok,
 				f.MaxVersionLevel)
 		}

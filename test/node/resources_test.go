@@ -91,7 +91,7 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 		},
 		"no group": {altered{ofGroup, "", []alteration{set("consumer.session.timeout.ms", "50000")}}, 42},
 		"append": {
-			altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 40,
+			altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 0,
 		},
 		"append to a number": {altered{ofGroup, "g", []alteration{add("consumer.session.timeout.ms", "1")}}, 40},
 		"deliveries":         {altered{ofGroup, "g", []alteration{set("share.delivery.count.limit", "11")}}, 40},

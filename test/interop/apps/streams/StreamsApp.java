@@ -18,8 +18,8 @@ import org.apache.kafka.streams.kstream.Produced;
  * Two Kafka Streams applications. "shout" is stateless and upper-cases each line that does not start with #. "count"
  * counts words, using a store, a changelog and a repartition topic.
  *
- * <p>Usage: StreamsApp BOOTSTRAP shout|count FROM TO STATEDIR at_least_once|exactly_once_v2. It prints RUNNING once
- * started and runs until terminated.
+ * <p>Usage: StreamsApp BOOTSTRAP shout|count FROM TO STATEDIR at_least_once|exactly_once_v2 [ENDPOINT]. With an
+ * endpoint, it uses the streams group protocol. It prints RUNNING once started and runs until terminated.
  */
 public class StreamsApp {
     public static void main(String[] args) throws Exception {
@@ -35,7 +35,12 @@ public class StreamsApp {
         p.put(StreamsConfig.DEFAULT_KEY_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         p.put(StreamsConfig.DEFAULT_VALUE_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         p.put(StreamsConfig.consumerPrefix("auto.offset.reset"), "earliest");
-        p.put(StreamsConfig.consumerPrefix("session.timeout.ms"), "10000");
+        if (args.length > 6) {
+            p.put(StreamsConfig.GROUP_PROTOCOL_CONFIG, "streams");
+            p.put(StreamsConfig.APPLICATION_SERVER_CONFIG, args[6]);
+        } else {
+            p.put(StreamsConfig.consumerPrefix("session.timeout.ms"), "10000");
+        }
 
         StreamsBuilder builder = new StreamsBuilder();
         KStream<String, String> lines = builder.stream(args[2], Consumed.with(Serdes.String(), Serdes.String()));
