@@ -24,9 +24,9 @@ type rig struct {
 	image *metadata.Image
 }
 
-// withReceiver runs a test in virtual time, with an endpoint that never accepts a connection.
-func withReceiver(t *testing.T, test func(*rig)) {
-	synctest.Test(t, func(t *testing.T) {
+// withReceiver returns a test for synctest.Test that has an endpoint that never accepts a connection.
+func withReceiver(test func(*rig)) func(*testing.T) {
+	return func(t *testing.T) {
 		e := NewExporter(ExporterOptions{
 			URL: "http://localhost/", BytesPerSecond: 1 << 30, Logger: slog.New(slog.DiscardHandler),
 			Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("refused") },
@@ -38,7 +38,7 @@ func withReceiver(t *testing.T, test func(*rig)) {
 		})
 		r.set("all", "metrics=a.", "interval.ms=1000")
 		test(r)
-	})
+	}
 }
 
 func (r *rig) set(name string, settings ...string) {
@@ -70,7 +70,7 @@ func (r *rig) push(c Client, codec record.Codec, metrics []byte) error {
 }
 
 func TestSubscriptionIsTheUnionOfMatchingRules(t *testing.T) {
-	withReceiver(t, func(r *rig) {
+	synctest.Test(t, withReceiver(func(r *rig) {
 		r.set("mine", "metrics=b.,a.", "interval.ms=500", "match=client_id=bill.*,client_source_address=10\\..*")
 		r.set("partial", "metrics=c.", "interval.ms=100", "match=client_id=bill")
 		if s, err := r.Subscribe(client(0)); err != nil || fmt.Sprint(s.Metrics, s.Interval) != "[a. b.] 500ms" {
@@ -79,11 +79,11 @@ func TestSubscriptionIsTheUnionOfMatchingRules(t *testing.T) {
 		if r.set("star", "metrics=*"); fmt.Sprint(r.subscription(client(0)).Metrics) != "[*]" {
 			r.t.Error("* does not replace the other prefixes")
 		}
-	})
+	}))
 }
 
 func TestRequestsFollowTheIntervalAndTheSubscription(t *testing.T) {
-	withReceiver(t, func(r *rig) {
+	synctest.Test(t, withReceiver(func(r *rig) {
 		c := client(0)
 		subscribe := func() error { _, err := r.Subscribe(c); return err }
 		r.want(subscribe(), nil)
@@ -102,7 +102,7 @@ func TestRequestsFollowTheIntervalAndTheSubscription(t *testing.T) {
 		r.want(r.Push(c, last), nil)
 		r.want(r.Push(c, last), ErrInvalidInstance)
 		r.want(r.push(Client{}, record.None, nil), ErrInvalidInstance)
-	})
+	}))
 }
 
 func TestSizeIsBoundedAlsoAfterDecompressionAndLabeling(t *testing.T) {
@@ -113,18 +113,18 @@ func TestSizeIsBoundedAlsoAfterDecompressionAndLabeling(t *testing.T) {
 		w.Close()
 		return b.Bytes()
 	}
-	withReceiver(t, func(r *rig) {
+	synctest.Test(t, withReceiver(func(r *rig) {
 		r.want(r.push(client(0), record.Gzip, zip(oneResource)), nil)
 		r.want(r.push(client(1), record.None, make([]byte, 2001)), ErrTooLarge)
 		r.want(r.push(client(2), record.Gzip, zip(make([]byte, 100_000))), ErrTooLarge)
 		r.want(r.push(client(3), record.None, bytes.Repeat(oneResource, 100)), ErrTooLarge)
 		r.want(r.push(client(4), record.Zstd, oneResource), ErrMalformed)
 		r.want(r.push(client(5), record.None, oneResource[:3]), ErrMalformed)
-	})
+	}))
 }
 
 func TestDeadEndpointCostsClientsNothingAndMemoryIsBounded(t *testing.T) {
-	withReceiver(t, func(r *rig) {
+	synctest.Test(t, withReceiver(func(r *rig) {
 		began, e := time.Now(), r.opts.Exporter
 		for n := range 20_000 {
 			r.want(r.push(client(n), record.None, oneResource), nil)
@@ -139,7 +139,7 @@ func TestDeadEndpointCostsClientsNothingAndMemoryIsBounded(t *testing.T) {
 		if time.Sleep(time.Hour); e.Stats().Failed != queued+1 || e.bytes != 0 || len(e.byAddress) != 0 {
 			r.t.Errorf("%+v with %d bytes queued; the other host's push must have been tried", e.Stats(), e.bytes)
 		}
-	})
+	}))
 }
 
 func TestClientCannotForgeItsAttributes(t *testing.T) {

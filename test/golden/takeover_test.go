@@ -222,8 +222,9 @@ func rejectedAs(t *testing.T, roles, dir string, words ...string) {
 	if err == nil {
 		t.Fatalf("it was served:\n%s", out)
 	}
+	_, failure, _ := strings.Cut(string(out), "stele: ") // after the log
 	for _, words := range append(words, "nothing was changed") {
-		if strings.Count(string(out), "\n") != 1 || !strings.Contains(string(out), words) {
+		if strings.Count(failure, "\n") != 1 || !strings.Contains(failure, words) {
 			t.Errorf("no %q in one line:\n%s", words, out)
 		}
 	}
