@@ -508,12 +508,10 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 		if b.BaseOffset() < *expected || b.LastOffset() < b.BaseOffset() {
 			break
 		}
-		if b.BaseOffset() > *expected {
-			if following, err := s.peek(); err != nil {
-				return 0, err
-			} else if jumps(b, following, *expected) {
-				break
-			}
+		if damaged, err := d.headerDamaged(i, b, s, *expected, *lastEpoch); err != nil {
+			return 0, err
+		} else if damaged {
+			break
 		}
 		if overflows(seg.base, b.LastOffset()) {
 			return 0, &overflowError{seg.base, b.LastOffset()}

@@ -29,6 +29,40 @@ func IsDamagedFlushed(err error) bool {
 	return ok
 }
 
+// headerDamaged reports whether the base offset or leader epoch of b, which its CRC does not cover, is damaged. batches
+// has just read b from segment i; next and lastEpoch are those after the batch before it.
+func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, next int64, lastEpoch int32) (bool, error) {
+	l := d.l
+	_, differs := epochDiffers(l.epochs, l.o.LogStart, b)
+	// The checkpoint is certain to cover only flushed batches, and epochs may restart at the log start offset.
+	differs = differs && !d.rebuildEpochs && next < l.o.RecoveryPoint && (next > l.o.LogStart || next == 0)
+	if !differs && b.BaseOffset() == next {
+		return false, nil
+	}
+	following, err := batches.peek()
+	end := int64(-1)
+	if i+1 == len(d.segs) {
+		end = l.o.RecoveryPoint
+	}
+	return jumps(b, following, next, end) || differs && epochStandsAlone(b, following, lastEpoch), err
+}
+
+// jumps reports whether b begins after a gap only because its base offset is damaged: if b began at next, it would end
+// where the following header begins or, if that is nil, at end.
+func jumps(b, following record.Batch, next, end int64) bool {
+	if following != nil {
+		end = following.BaseOffset()
+	}
+	return b.BaseOffset() > next && end == next+int64(b.LastOffsetDelta())+1
+}
+
+// epochStandsAlone reports whether neither neighbour of b has its leader epoch. If the epoch checkpoint disagrees with
+// such a batch, the batch is taken to be the damaged one.
+func epochStandsAlone(b, following record.Batch, lastEpoch int32) bool {
+	e := b.PartitionLeaderEpoch()
+	return e != lastEpoch && (following == nil || following.PartitionLeaderEpoch() != e)
+}
+
 // protectFlushed is called before recovery truncates segment i at damage in flushed data, at position pos of size bytes
 // and at offset. It fails if the log may be the last copy, and otherwise keeps copies of the segments.
 func (d *loader) protectFlushed(i int, pos, size, offset int64) error {

@@ -248,19 +248,16 @@ func (s *salvage) checkOrder(b record.Batch, batches *batchScanner, limit int64)
 	if err != nil {
 		return err
 	}
-	e := b.PartitionLeaderEpoch()
+	end := int64(-1)
+	if b.BaseOffset() >= s.bases[len(s.bases)-1] {
+		end = s.flushed
+	}
 	_, differs := epochDiffers(s.epochs, s.logStart, b)
-	if b.BaseOffset() < s.next || b.BaseOffset() >= limit || b.LastOffset() >= limit || jumps(b, following, s.next) ||
-		differs && (e < s.lastEpoch || following != nil && following.PartitionLeaderEpoch() < e) {
+	if b.BaseOffset() < s.next || b.BaseOffset() >= limit || b.LastOffset() >= limit ||
+		jumps(b, following, s.next, end) || differs && epochStandsAlone(b, following, s.lastEpoch) {
 		return errTorn
 	}
 	return nil
-}
-
-// jumps reports whether b begins after a gap only because its base offset is damaged: the header that follows it, which
-// may be nil, continues the log as if b began at next.
-func jumps(b, following record.Batch, next int64) bool {
-	return following != nil && b.BaseOffset() > next && following.BaseOffset() == next+int64(b.LastOffsetDelta())+1
 }
 
 // findIntact returns the position and base offset of the first valid batch after the invalid one at pos and

@@ -67,17 +67,18 @@ func TestRecoveryOfTheLastCopyRemovesNoIntactRecord(t *testing.T) {
 	t.Parallel()
 	crashed := newReplica(t, 3)
 	all := crashed.committed()
-	for pos := replicaBatch; pos < 2*replicaBatch; pos++ { // the batch at offsets 15 to 17
+	for pos := range 4 * replicaBatch { // every byte of the active segment
+		from := int64(12 + pos/replicaBatch*3)
 		x := crashed.fork(vfs.LoseNothing, 0)
 		x.flip(12, pos, 0x10)
 		damaged := x.file(logName(12))
 		o := x.options()
 		o.RecoveryPoint, o.LastCopy = 24, true
 		_, err := Open(o)
-		if _, ok := errors.AsType[*CorruptError](err); !ok || !bytes.Equal(x.file(logName(12)), damaged) {
+		if !IsDamagedFlushed(err) || !bytes.Equal(x.file(logName(12)), damaged) {
 			t.Fatalf("byte %d: %v, %d bytes are left", pos, err, len(x.file(logName(12))))
 		}
-		want := []Loss{{Segment: logName(12), From: 15, To: 18, Bytes: int64(replicaBatch)}}
+		want := []Loss{{Segment: logName(12), From: from, To: from + 3, Bytes: int64(replicaBatch)}}
 		if got := x.salvage(24, false); fmt.Sprint(got) != fmt.Sprint(want) || !bytes.Equal(x.file(logName(12)), damaged) {
 			t.Fatalf("byte %d: the dry run found %v", pos, got)
 		}

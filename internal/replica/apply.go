@@ -226,6 +226,9 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 		if !slices.Contains(a.state.Replicas, m.o.BrokerID) || m.hosted(a) != nil {
 			continue
 		}
+		if m.awaitsLeader(a) {
+			continue
+		}
 		if err := m.checkTier(img, a.topic.Name); err != nil {
 			m.recordOpenFailure(a, err)
 		} else if path, missing := m.logDirFor(a); missing != nil {
@@ -377,8 +380,7 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 		}
 		return
 	}
-	if (errors.Is(before, ErrTiered) || log.IsDamagedFlushed(before)) &&
-		directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
+	if errors.Is(before, ErrTiered) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
 		return // reported already
 	}
 	m.o.Logger.Error("failed to open replica", "topic", a.topic.Name, "partition", a.state.ID, "error", err)

@@ -22,11 +22,12 @@ const replaceInterval = time.Minute
 // tried has the times of earlier attempts.
 func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[kafka.TopicPartition]time.Time) {
 	maps.DeleteFunc(tried, func(_ kafka.TopicPartition, at time.Time) bool { return time.Since(at) > replaceInterval })
+	failed := map[int32]bool{} // so that a hung leader costs one timeout
 	for _, tp := range m.unopenedWith(log.IsDamagedFlushed) {
 		img := m.image.Load()
 		t, _ := img.Topic(tp.Topic)
 		state, ok := img.Partition(tp.Topic, tp.Partition)
-		if !ok || !m.ledElsewhere(state) || m.o.Leader == nil || !tried[tp].IsZero() {
+		if !ok || !m.ledElsewhere(state) || m.o.Leader == nil || !tried[tp].IsZero() || failed[state.Leader] {
 			continue
 		}
 		q := FollowQuery{Topic: tp.Topic, TopicID: t.ID, Partition: tp.Partition}
@@ -34,6 +35,7 @@ func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[kafka.Topi
 		leader := m.o.Leader(state.Leader)
 		_, err := leader.EndOffset(ctx, q, state.LeaderEpoch)
 		if leader.Close(); err != nil {
+			failed[state.Leader] = true
 			continue
 		}
 		m.mu.Lock()
@@ -42,6 +44,14 @@ func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[kafka.Topi
 		}
 		m.mu.Unlock()
 	}
+}
+
+// awaitsLeader reports whether a replica was reported as lost because of damage. Opening it would only scan it again.
+func (m *Manager) awaitsLeader(a assignment) bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return log.IsDamagedFlushed(m.unopened[kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}]) &&
+		directoryOf(a.state, m.o.BrokerID) == kafka.DirLost
 }
 
 func (m *Manager) ledElsewhere(state *metadata.Partition) bool {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -225,7 +226,7 @@ func TestAFullOutageWithOneDamagedReplicaNeedsNoOperator(t *testing.T) {
 	for _, n := range c.brokers {
 		n.Kill()
 	}
-	c.brokers[3].flip("t", 0, record.HeaderSize+6)
+	c.brokers[3].flip("t", 0, len(want)/3*2+15) // the last batch's leader epoch, which would win the election
 	// Replica 3 is removed from the ISR last, so it is the last known leader.
 	for _, id := range []int32{1, 2} {
 		c.brokers[id].begin()
@@ -233,6 +234,10 @@ func TestAFullOutageWithOneDamagedReplicaNeedsNoOperator(t *testing.T) {
 	for _, id := range []int32{1, 2} {
 		c.brokers[id].wait()
 	}
+	c.until("the partition waits for replica 3", func() (bool, string) {
+		s, err := c.describe(1, "t")
+		return err == nil && s.leader < 0 && slices.Contains(slices.Concat(s.elr, s.last), 3), fmt.Sprint(s, err)
+	})
 	c.brokers[3].start()
 	c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
 	if got := c.equal("t", 15, 1, 2, 3); !bytes.Equal(got, want) {
