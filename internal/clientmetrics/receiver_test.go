@@ -90,7 +90,7 @@ func TestRequestsFollowTheIntervalAndTheSubscription(t *testing.T) {
 		r.want(subscribe(), ErrThrottled)
 		r.want(r.push(c, record.None, nil), nil)
 		r.want(r.push(c, record.None, nil), ErrThrottled)
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // lint:allow sleep: the time of a synctest bubble
 		r.want(r.push(c, 9, nil), ErrUnknownCompression)
 		r.want(subscribe(), nil)
 		old := r.subscription(c).ID
@@ -136,7 +136,8 @@ func TestDeadEndpointCostsClientsNothingAndMemoryIsBounded(t *testing.T) {
 		other := client(0)
 		other.Address = "10.0.0.2"
 		r.want(r.push(other, record.None, oneResource), nil)
-		if time.Sleep(time.Hour); e.Stats().Failed != queued+1 || e.bytes != 0 || len(e.byAddress) != 0 {
+		time.Sleep(time.Hour) // lint:allow sleep: the time of a synctest bubble
+		if e.Stats().Failed != queued+1 || e.bytes != 0 || len(e.byAddress) != 0 {
 			r.t.Errorf("%+v with %d bytes queued; the other host's push must have been tried", e.Stats(), e.bytes)
 		}
 	}))
