@@ -231,11 +231,14 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 	fed[77].SourceTopics = []string{"in"}
 	index := many(1, reader)
 	index[0].CopartitionGroups = []kmsg.StreamsGroupHeartbeatRequestTopologySubtopologyCopartitionGroup{{SourceTopics: []int16{1}}}
+	wide := []requestSubtopology{{RepartitionSourceTopics: slices.Repeat(
+		[]kmsg.TopicInfo{{Topic: strings.Repeat("r", 249), NumPartitions: 1000}}, 400)}}
 	for want, topology := range map[string][]requestSubtopology{
 		"Split the application":       many(100_000, reader),
 		"has 100000 tasks":            many(20_000, reader),
 		"cannot be derived":           many(5000, ring),
 		"Internal topics are missing": fed,
+		"names of all input":          wide,
 		"out of range":                index,
 		"Two subtopologies":           {reader(0), reader(0)},
 		"has 2147483647 tasks":        {{RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "r", NumPartitions: math.MaxInt32}}}},

@@ -19,6 +19,8 @@ const (
 	maxTopologyBytes      = 768 << 10
 	maxTopologyTasks      = 50_000
 	maxTopologyPartitions = 500_000 // of inputs and changelogs, counted for each subtopology that uses them
+	// maxEndpointBytes bounds the endpoint information, which can repeat an input's name for each of its partitions.
+	maxEndpointBytes = 16 << 20
 )
 
 // Status codes of StreamsGroupHeartbeat.
@@ -310,13 +312,14 @@ func (l *layout) copartition() {
 
 // countTasks derives the number of tasks of each subtopology, which is also the partition count of its changelogs.
 func (l *layout) countTasks() {
-	var tasks, partitions int64
+	var tasks, partitions, nameBytes int64
 	changelogs := map[string]int32{}
 	for i := range l.topology.Subtopologies {
 		s := &l.topology.Subtopologies[i]
 		for _, name := range s.inputs() {
 			l.tasks[s.ID] = max(l.tasks[s.ID], l.partitions[name])
 			partitions += int64(l.partitions[name])
+			nameBytes += int64(l.partitions[name]) * int64(len(name))
 		}
 		for _, t := range s.Changelogs {
 			changelogs[t.Name] = max(changelogs[t.Name], l.tasks[s.ID])
@@ -328,6 +331,9 @@ func (l *layout) countTasks() {
 	if tasks > maxTopologyTasks || partitions > maxTopologyPartitions {
 		l.fail(statusIncorrectlyPartitioned, "The topology has %d tasks and %d partitions, but the limits are %d and %d.",
 			tasks, partitions, maxTopologyTasks, maxTopologyPartitions)
+	} else if nameBytes > maxEndpointBytes {
+		l.fail(statusIncorrectlyPartitioned, "The topic names of all input partitions have %d bytes, but the limit is %d.",
+			nameBytes, maxEndpointBytes)
 	}
 }
 
