@@ -91,12 +91,12 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 		},
 		"no group": {altered{ofGroup, "", []alteration{set("consumer.session.timeout.ms", "50000")}}, 42},
 		"append": {
-			altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 0,
+			altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 40,
 		},
 		"append to a number": {altered{ofGroup, "g", []alteration{add("consumer.session.timeout.ms", "1")}}, 40},
 		"deliveries":         {altered{ofGroup, "g", []alteration{set("share.delivery.count.limit", "11")}}, 40},
 		"reset by duration": {
-			altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:PT1H")}}, 40,
+			altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:PT1H")}}, 0,
 		},
 		"reset by nothing": {
 			altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:P")}}, 40,
