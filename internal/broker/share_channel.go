@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"sync"
 	"time"
 
@@ -20,14 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/share"
 )
 
-const (
-	// shareConnections is the number of connections to each share coordinator. A connection serves one request at a
-	// time, and a request carries one group.
-	shareConnections = 4
-	// maxShareEntries limits the partitions, ranges and epochs of one request, to stay within the receiver's memory.
-	maxShareEntries = 10000
-	shareClientID   = "share-state"
-)
+const shareClientID = "share-state"
 
 // ShareChannelOptions configures a ShareChannel.
 type ShareChannelOptions struct {
@@ -43,53 +35,65 @@ type ShareChannelOptions struct {
 type ShareChannel struct {
 	broker *Broker
 	o      ShareChannelOptions
-	state  [shareConnections]*peers
 	other  *peers // for Produce and ListOffsets
 	life   context.Context
 	cancel context.CancelFunc
+	queues *shareQueues
 
-	mu      sync.Mutex
-	queues  map[shareRoute][]*shareCall // a route is present while its sender runs
-	senders sync.WaitGroup
-}
-
-type shareRoute struct {
-	broker     int32
-	connection int
-}
-
-type shareCall struct {
-	ctx   context.Context
-	req   share.Request
-	reply chan share.Reply // buffered
+	mu   sync.Mutex
+	idle map[int32][]*peers // unused connections by broker; a connection serves one request at a time
 }
 
 // NewShareChannel returns a channel without connections. The caller must Close it.
 func NewShareChannel(b *Broker, o ShareChannelOptions) *ShareChannel {
-	listener := o.Config.InterBrokerListener()
-	c := &ShareChannel{broker: b, o: o, other: newPeers(b, listener, shareClientID), queues: map[shareRoute][]*shareCall{}}
-	for i := range c.state {
-		c.state[i] = newPeers(b, listener, shareClientID)
+	c := &ShareChannel{
+		broker: b, o: o, other: newPeers(b, o.Config.InterBrokerListener(), shareClientID), idle: map[int32][]*peers{},
 	}
+	c.queues = newShareQueues(c.send)
 	c.life, c.cancel = context.WithCancel(context.Background())
 	return c
 }
 
 // Close fails the requests in flight and closes the connections.
 func (c *ShareChannel) Close() {
-	c.mu.Lock()
 	c.cancel()
-	c.mu.Unlock()
-	c.senders.Wait()
-	for _, p := range c.state {
-		p.close()
+	c.queues.close()
+	for _, list := range c.idle {
+		for _, p := range list {
+			p.close()
+		}
 	}
 	c.other.close()
 }
 
 // State sends requests to their share coordinators and returns the replies in order. It retries while a coordinator is
-// unavailable; when ctx ends, those replies wrap shard.ErrCoordinatorNotAvailable.
+// unavailable; when ctx ends, those replies wrap shard.ErrCoordinatorNotAvailable. Of several requests for one key, only
+// the last is sent, and all get its reply.
 func (c *ShareChannel) State(ctx context.Context, reqs []share.Request) []share.Reply {
+	return oncePerKey(reqs, func(distinct []share.Request) []share.Reply { return c.retry(ctx, distinct) })
+}
+
+func oncePerKey(reqs []share.Request, serve func([]share.Request) []share.Reply) []share.Reply {
+	if len(reqs) == 1 {
+		return serve(reqs)
+	}
+	var distinct []share.Request
+	places := map[share.Key]int{}
+	for _, req := range reqs {
+		if i, seen := places[req.Key]; seen {
+			distinct[i] = req
+		} else {
+			places[req.Key], distinct = len(distinct), append(distinct, req)
+		}
+	}
+	served, replies := serve(distinct), make([]share.Reply, len(reqs))
+	for i := range reqs {
+		replies[i] = served[places[reqs[i].Key]]
+	}
+	return replies
+}
+
+func (c *ShareChannel) retry(ctx context.Context, reqs []share.Request) []share.Reply {
 	replies := c.attempt(ctx, reqs)
 	for tries := 0; ; tries++ {
 		var again []share.Request
@@ -123,7 +127,7 @@ func (c *ShareChannel) State(ctx context.Context, reqs []share.Request) []share.
 func retriableShareError(err error) bool {
 	return err != nil && !errors.Is(err, share.ErrFencedLeaderEpoch) && !errors.Is(err, share.ErrFencedStateEpoch) &&
 		!errors.Is(err, share.ErrUninitialized) && !errors.Is(err, share.ErrInvalidRequest) &&
-		!errors.Is(err, share.ErrMemoryFull)
+		!errors.Is(err, share.ErrStateLimit)
 }
 
 var errNoShareTopic = errors.New(kafka.ShareTopic + " does not exist yet")
@@ -141,11 +145,11 @@ func (c *ShareChannel) attempt(ctx context.Context, reqs []share.Request) []shar
 	var local []share.Request
 	remote := make([]*shareCall, len(reqs))
 	for i, req := range reqs {
-		if leader := shareCoordinator(topic, req.Key); leader == c.broker.opts.NodeID {
+		if route := routeOf(topic, req.Key); route.broker == c.broker.opts.NodeID {
 			local = append(local, req)
 		} else {
 			remote[i] = &shareCall{ctx, req, make(chan share.Reply, 1)}
-			c.enqueue(leader, remote[i])
+			c.queues.add(route, remote[i])
 		}
 	}
 	served := c.o.Coordinator.Do(ctx, local)
@@ -163,53 +167,24 @@ func (c *ShareChannel) attempt(ctx context.Context, reqs []share.Request) []shar
 	return replies
 }
 
-// shareCoordinator returns the broker that coordinates key, or -1.
-func shareCoordinator(topic *metadata.Topic, key share.Key) int32 {
-	if p, ok := topic.Partition(coordinator.PartitionOf(key.String(), int32(topic.NumPartitions()))); ok {
-		return p.Leader
+func routeOf(topic *metadata.Topic, key share.Key) shareRoute {
+	route := shareRoute{broker: -1, partition: coordinator.PartitionOf(key.String(), int32(topic.NumPartitions()))}
+	if p, ok := topic.Partition(route.partition); ok {
+		route.broker = p.Leader
 	}
-	return -1
+	return route
 }
 
-func (c *ShareChannel) enqueue(broker int32, call *shareCall) {
-	route := shareRoute{broker, int(crc32.ChecksumIEEE([]byte(call.req.Key.Group)) % shareConnections)}
+// borrow returns the most recently used idle connection to a broker, or a new one.
+func (c *ShareChannel) borrow(broker int32) *peers {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.life.Err(); err != nil {
-		call.reply <- share.Reply{Err: err}
-		return
+	idle := c.idle[broker]
+	if len(idle) == 0 {
+		return newPeers(c.broker, c.o.Config.InterBrokerListener(), shareClientID)
 	}
-	queue, running := c.queues[route]
-	if c.queues[route] = append(queue, call); !running {
-		c.senders.Go(func() {
-			for calls := c.take(route); calls != nil; calls = c.take(route) {
-				c.send(route, calls)
-			}
-		})
-	}
-}
-
-// take removes the oldest call of a route and those that can share its request. If there is none, the sender must end.
-func (c *ShareChannel) take(route shareRoute) (calls []*shareCall) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	var rest []*shareCall
-	entries := 0
-	for _, call := range c.queues[route] {
-		size := 4 + len(call.req.Ranges) + len(call.req.Epochs)
-		switch {
-		case call.ctx.Err() != nil: // its caller has left
-		case calls == nil || call.req.Op == calls[0].req.Op && call.req.Key.Group == calls[0].req.Key.Group &&
-			entries+size <= maxShareEntries:
-			calls, entries = append(calls, call), entries+size
-		default:
-			rest = append(rest, call)
-		}
-	}
-	if c.queues[route] = rest; calls == nil {
-		delete(c.queues, route)
-	}
-	return calls
+	c.idle[broker] = idle[:len(idle)-1]
+	return idle[len(idle)-1]
 }
 
 func (c *ShareChannel) send(route shareRoute, calls []*shareCall) {
@@ -219,7 +194,11 @@ func (c *ShareChannel) send(route shareRoute, calls []*shareCall) {
 	for i, call := range calls {
 		reqs[i] = call.req
 	}
-	resp, err := c.state[route.connection].do(ctx, route.broker, share.EncodeRequests(reqs), 0)
+	conn := c.borrow(route.broker)
+	resp, err := conn.do(ctx, route.broker, share.EncodeRequests(reqs), 0)
+	c.mu.Lock()
+	c.idle[route.broker] = append(c.idle[route.broker], conn)
+	c.mu.Unlock()
 	replies := share.DecodeReplies(resp, shareError)
 	if err == nil {
 		err = shard.ErrCoordinatorNotAvailable // for a partition that the response lacks
@@ -247,7 +226,7 @@ func shareError(code int16) error {
 	case kerr.InvalidRequest.Code: // brokers send no malformed requests
 		return share.ErrUninitialized
 	case kerr.GroupMaxSizeReached.Code:
-		return share.ErrMemoryFull
+		return share.ErrStateLimit
 	}
 	return fmt.Errorf("%w: %s", shard.ErrCoordinatorNotAvailable, kerr.TypedErrorForCode(code).Message)
 }

@@ -217,7 +217,7 @@ func deleteGroup(r *request) error {
 	if ok, err := r.confirmed(confirmation{
 		Title: "Delete group?", Button: "Delete group", Cancel: groupURL(group), Name: typeable(group),
 		Text: fmt.Sprintf("This deletes the committed offsets of `%s`. Its consumers will start where "+
-			"`auto.offset.reset` says.", group),
+			"`auto.offset.reset` says, or `share.auto.offset.reset` for a share group.", group),
 	}); !ok {
 		return err
 	}

@@ -40,6 +40,7 @@ func NewShares(opts ShareOptions) *Shares {
 			}
 		},
 		after: func(r *runner[*share.Shard, *share.Record]) {
+			r.shard.SetMaxBatchBytes(r.partition.MaxBatchBytes())
 			if offset, ok := r.shard.TakePrunable(); ok {
 				opts.Prune(r.id, offset)
 			}

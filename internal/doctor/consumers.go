@@ -91,6 +91,7 @@ type topicRisk struct {
 }
 
 // checkRetention reports unconsumed records that were deleted, in one finding, and those at risk, in one per topic.
+// The start offsets of a share group count as its committed offsets.
 func (s *snapshot) checkRetention() (found []Finding) {
 	sizes, risks := s.logSizes(), map[string]*topicRisk{}
 	expired := Finding{Check: RecordsExpired, Severity: Warning}
@@ -136,8 +137,8 @@ func (s *snapshot) checkRetention() (found []Finding) {
 	if found = fewest(found); expired.Groups != nil {
 		expired.Summary = count(len(expired.Groups), "group", "has", "have") +
 			" committed offsets below the log start: records were deleted before they were committed"
-		expired.Advice = "consumers will apply auto.offset.reset; reset the offsets yourself, or delete groups that " +
-			"are no longer used; this command shows the cause"
+		expired.Advice = "consumers will apply auto.offset.reset, and share groups continue at the log start; reset " +
+			"the offsets yourself, or delete groups that are no longer used; this command shows the cause"
 		expired.Fix = "stele group explain " + operand(expired.Groups[0])
 		found = append(found, expired)
 	}

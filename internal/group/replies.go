@@ -1,7 +1,6 @@
 package group
 
 import (
-	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -153,7 +152,7 @@ type DeleteReply struct {
 	Err   error
 	// ShareState, if not empty, means that a share group has not been deleted yet. The caller must delete the state of
 	// these partitions, report that with ShareGroups.Deleted, and try again.
-	ShareState []kafka.TopicIDPartition
+	ShareState ShareWork
 }
 
 // Failed returns err as the group's error.

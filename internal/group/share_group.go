@@ -178,7 +178,9 @@ type softShare struct {
 	state *ShareStateValue
 	hash  int64
 	// busyUntil ends the time in which a request may be changing the group's state at the share coordinators.
-	busyUntil time.Time
+	busyUntil         time.Time
+	initializingSince time.Time // zero unless subscribed partitions lack state
+	verified          time.Time // of the last ShareHeartbeatReply.Verify
 }
 
 func (sg ShareGroups) soft(id string) *softShare {
@@ -220,7 +222,7 @@ func (sg ShareGroups) loaded(now time.Time) {
 	}
 }
 
-// restartSession starts a member's session timer. The timer outlives the member, in case its removal is reverted.
+// restartSession starts a member's session timer. The timer runs until the member's removal is committed.
 func (sg ShareGroups) restartSession(now time.Time, id, member string, timeout time.Duration) {
 	soft := sg.soft(id)
 	t := soft.sessions[member]
@@ -232,14 +234,28 @@ func (sg ShareGroups) restartSession(now time.Time, id, member string, timeout t
 }
 
 func (sg ShareGroups) expireSession(now time.Time, id, member string, fx *Effects) {
-	g, timeout := sg.s.replicated.shares[id], sg.settings(id).SessionTimeout
-	if g != nil && (g.members.Newest()[member] != nil || g.members.Unsettled(member)) {
+	if !sg.endSession(now, id, member) {
+		timeout := sg.settings(id).SessionTimeout
 		sg.restartSession(now, id, member, timeout)
-		sg.remove(g, member, sessionExpired(timeout), fx)
-		return
+		sg.remove(sg.s.replicated.shares[id], member, sessionExpired(timeout), fx)
 	}
-	delete(sg.soft(id).sessions, member)
-	sg.dropSoft(id)
+}
+
+// endSession drops the timer of a member that has left or has failed to join, because no memory is charged for it. It
+// returns false if the member exists or its removal may be reverted.
+func (sg ShareGroups) endSession(now time.Time, id, member string) bool {
+	g, soft := sg.s.replicated.shares[id], sg.soft(id)
+	if g != nil && (g.members.Newest()[member] != nil || g.members.Unsettled(member)) {
+		return false
+	}
+	if t := soft.sessions[member]; t != nil {
+		sg.s.soft.timers.stop(t)
+		delete(soft.sessions, member)
+	}
+	if soft.image = nil; !g.exists() || !now.Before(soft.busyUntil) {
+		sg.dropSoft(id)
+	}
+	return true
 }
 
 // dropSoft forgets the unreplicated state of a group that has no session timers.

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/fnv"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -19,6 +20,8 @@ type ShareHeartbeatReply struct {
 	// Initialize lists partitions that the caller must initialize at the share coordinators, and then report with
 	// ShareGroups.Initialized. A later heartbeat lists those that it does not report.
 	Initialize ShareWork
+	// Verify lists initialized partitions. The caller must initialize those whose state has been lost.
+	Verify []kafka.TopicIDPartition
 }
 
 // Failed implements Response.
@@ -34,6 +37,8 @@ func ValidateShareHeartbeat(req *kmsg.ShareGroupHeartbeatRequest) error {
 		return bad("MemberId can't be empty.")
 	case req.GroupID == "":
 		return bad("GroupId can't be empty.")
+	case max(len(req.GroupID), len(req.MemberID)) > math.MaxInt16:
+		return bad("GroupId or MemberId is too long.")
 	case req.RackID != nil && *req.RackID == "":
 		return bad("RackId can't be empty.")
 	case req.MemberEpoch == 0 && len(req.SubscribedTopicNames) == 0:
@@ -59,6 +64,9 @@ func (sg ShareGroups) Heartbeat(
 			sg.remove(b.g, req.MemberID, leaveRequested(nil), &fx)
 		} else {
 			b.run()
+		}
+		if id, member := req.GroupID, req.MemberID; b.known == nil || req.MemberEpoch == leaveEpoch {
+			sg.s.onFinish(&fx, func(_ WriteID, now time.Time, _ error, _ *Effects) { sg.endSession(now, id, member) })
 		}
 	}
 	fx.ReplyAfterCommit(to, reply)
@@ -119,8 +127,12 @@ func (b *shareHeartbeat) admit() (err error) {
 	return nil
 }
 
-// shareRetryInterval is the heartbeat interval of a member that waits for its first partitions to be initialized.
+// shareRetryInterval is the shortest heartbeat interval of a member that waits for its first partitions to be
+// initialized. The interval grows with the wait.
 const shareRetryInterval = 100 * time.Millisecond
+
+// shareVerifyInterval is the time between checks that a group's initialized partitions still have state.
+const shareVerifyInterval = 30 * time.Second
 
 func (b *shareHeartbeat) run() {
 	g, id, settings := b.g, b.req.MemberID, b.settings(b.g.id)
@@ -145,8 +157,20 @@ func (b *shareHeartbeat) run() {
 			b.reply.Interval = min(b.reply.Interval, wait) // an idle member should not wait a whole interval
 		}
 	}
+	soft := b.soft(g.id)
+	if !initializing {
+		soft.initializingSince = time.Time{}
+	} else if soft.initializingSince.IsZero() {
+		soft.initializingSince = b.now
+	}
 	if initializing && len(partitions) == 0 {
-		b.reply.Interval = min(b.reply.Interval, shareRetryInterval)
+		b.reply.Interval = min(b.reply.Interval, max(shareRetryInterval, b.now.Sub(soft.initializingSince)/4))
+	}
+	if soft.verified.IsZero() {
+		soft.verified = b.now
+	} else if b.now.Sub(soft.verified) >= shareVerifyInterval && !b.now.Before(soft.busyUntil) {
+		soft.verified = b.now
+		b.reply.Verify = slices.SortedFunc(maps.Keys(b.stateOf(g).initialized()), comparePartitions)
 	}
 	b.reconcile(target.Epoch, partitions)
 }

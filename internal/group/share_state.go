@@ -18,7 +18,8 @@ const ShareWorkTimeout = 5 * time.Second
 
 // ShareWork lists share partitions whose state the caller must initialize or delete, sorted by topic id.
 type ShareWork struct {
-	StateEpoch int32 // for an initialization
+	// StateEpoch is the group epoch. The group is empty during a deletion, so any later initialization has a higher one.
+	StateEpoch int32
 	Partitions []kafka.TopicIDPartition
 }
 
@@ -146,6 +147,11 @@ func (sg ShareGroups) BeginReset(
 		sg.writeState(g, state, fx)
 		sg.soft(id).busyUntil = now.Add(ShareWorkTimeout)
 		reply.StateEpoch = value.Epoch
+		sg.s.onFinish(fx, func(WriteID, time.Time, error, *Effects) {
+			if !sg.s.replicated.shares[id].exists() { // the write that creates the group has failed
+				sg.dropSoft(id)
+			}
+		})
 	})
 }
 
@@ -175,13 +181,14 @@ func (sg ShareGroups) BeginDelete(now time.Time, to ReplyTo, id string, topics m
 			reply.Err = ErrNonEmptyGroup
 			return
 		}
-		reply.Partitions = sg.beginDelete(now, g, func(topic kafka.UUID) bool { return topics[topic] }, fx)
+		reply.ShareWork = sg.beginDelete(now, g, func(topic kafka.UUID) bool { return topics[topic] }, fx)
 	})
 }
 
 func (sg ShareGroups) beginDelete(
 	now time.Time, g *shareGroup, selected func(kafka.UUID) bool, fx *Effects,
-) (partitions []kafka.TopicIDPartition) {
+) ShareWork {
+	var partitions []kafka.TopicIDPartition
 	state := sg.stateOf(g)
 	for p := range state.partitions {
 		if selected(p.TopicID) {
@@ -199,7 +206,7 @@ func (sg ShareGroups) beginDelete(
 		sg.writeState(g, state, fx)
 		sg.soft(g.id).busyUntil = now.Add(ShareWorkTimeout)
 	}
-	return partitions
+	return ShareWork{StateEpoch: g.groupValue().Epoch, Partitions: partitions}
 }
 
 // Deleted records that the state of topics is gone. all is set if no partition of the ShareWork has failed.
@@ -219,7 +226,8 @@ func (sg ShareGroups) delete(now time.Time, g *shareGroup, reply *DeleteReply, f
 		reply.Err = ErrNonEmptyGroup
 		return
 	}
-	if reply.ShareState = sg.beginDelete(now, g, func(kafka.UUID) bool { return true }, fx); len(reply.ShareState) > 0 {
+	reply.ShareState = sg.beginDelete(now, g, func(kafka.UUID) bool { return true }, fx)
+	if len(reply.ShareState.Partitions) > 0 {
 		return
 	}
 	for _, member := range sortedKeys(g.targets.Newest()) {

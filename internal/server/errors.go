@@ -96,7 +96,7 @@ var sentinels = []struct {
 	{share.ErrFencedStateEpoch, kerr.FencedStateEpoch},
 	{share.ErrUnknownPartition, kerr.UnknownTopicOrPartition},
 	{share.ErrUninitialized, kerr.InvalidRequest},
-	{share.ErrMemoryFull, kerr.GroupMaxSizeReached},
+	{share.ErrStateLimit, kerr.GroupMaxSizeReached},
 	{sharefetch.ErrSessionNotFound, kerr.ShareSessionNotFound},
 	{sharefetch.ErrInvalidSessionEpoch, kerr.InvalidShareSessionEpoch},
 	{sharefetch.ErrSessionLimitReached, kerr.ShareSessionLimitReached},

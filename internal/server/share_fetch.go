@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -31,7 +32,8 @@ func (a *brokerAPI) shareRequest(r *network.Request, group, member *string) (*sh
 		return nil, fmt.Errorf("%w: the group id is null", share.ErrInvalidRequest)
 	case !authorizeGroup(r, security.Read, *group):
 		return nil, kerr.GroupAuthorizationFailed
-	case *group == "" || member == nil || *member == "" || len(*member) > maxShareMemberID:
+	case *group == "" || len(*group) > math.MaxInt16,
+		member == nil || *member == "" || len(*member) > maxShareMemberID:
 		return nil, fmt.Errorf("%w: the group id or member id is empty or too long", share.ErrInvalidRequest)
 	}
 	image := a.image()

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"errors"
+	"hash/crc32"
+	"math"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -50,10 +52,11 @@ func (a *brokerAPI) shareGroupHeartbeat(
 		return resp
 	}
 	if work := reply.Initialize; len(work.Partitions) > 0 {
-		reqs := shareRequests(share.Initialize, req.GroupID, work)
+		reqs := shareRequests(share.Initialize, req.GroupID, work, clientOf(r))
 		// A later heartbeat retries the partitions that fail.
 		_, _ = a.initializeShares(r.Context(), heartbeatStateTimeout, req.GroupID, reqs, share.ErrFencedStateEpoch)
 	}
+	a.restoreLostShares(r, req.GroupID, reply.Verify)
 	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis =
 		&reply.MemberID, reply.Epoch, int32(reply.Interval.Milliseconds())
 	if reply.HasAssignment {
@@ -64,6 +67,26 @@ func (a *brokerAPI) shareGroupHeartbeat(
 		}
 	}
 	return resp
+}
+
+// restoreLostShares initializes those of the partitions that have no state, for example after an unclean election of
+// their share coordinator. It uses state epoch 0, which any existing state fences. A later heartbeat retries failures.
+func (a *brokerAPI) restoreLostShares(r *network.Request, id string, partitions []kafka.TopicIDPartition) {
+	if len(partitions) == 0 {
+		return
+	}
+	var lost group.ShareWork
+	reqs := shareRequests(share.Summarize, id, group.ShareWork{Partitions: partitions}, clientOf(r))
+	for i, s := range a.shareState(r.Context(), heartbeatStateTimeout/2, reqs) {
+		if s.Err == nil && s.StateEpoch == 0 && s.LeaderEpoch == 0 && s.StartOffset == share.Unset {
+			lost.Partitions = append(lost.Partitions, partitions[i])
+		}
+	}
+	if len(lost.Partitions) > 0 {
+		r.Logger().Warn("share partitions have lost their state; they restart at share.auto.offset.reset",
+			"group", id, "partitions", len(lost.Partitions))
+		a.shareState(r.Context(), heartbeatStateTimeout/2, shareRequests(share.Initialize, id, lost, clientOf(r)))
+	}
 }
 
 func (a *brokerAPI) heartbeatShare(
@@ -102,7 +125,7 @@ func (a *brokerAPI) admitShareGroup(r *network.Request, op security.Operation, i
 func (a *brokerAPI) shareStep(
 	ctx context.Context, id string, step func(group.ShareGroups, time.Time, group.ReplyTo) group.Effects,
 ) (group.ShareWork, error) {
-	if id == "" {
+	if id == "" || len(id) > math.MaxInt16 {
 		return group.ShareWork{}, group.ErrInvalidGroupID
 	}
 	reply, err := coordinator.CallShareGroups[*group.ShareReply](ctx, a.Groups, id, step)
@@ -112,12 +135,13 @@ func (a *brokerAPI) shareStep(
 	return reply.ShareWork, reply.Err
 }
 
-func shareRequests(op share.Op, id string, work group.ShareWork) []share.Request {
+func shareRequests(op share.Op, id string, work group.ShareWork, client group.RequestContext) []share.Request {
+	hash := crc32.ChecksumIEEE([]byte(client.ClientID + client.ClientHost))
 	reqs := make([]share.Request, len(work.Partitions))
 	for i, p := range work.Partitions {
 		reqs[i] = share.Request{
 			Op: op, Key: share.Key{Group: id, TopicID: p.TopicID, Partition: p.Partition},
-			StateEpoch: work.StateEpoch, StartOffset: share.Unset,
+			StateEpoch: work.StateEpoch, StartOffset: share.Unset, Client: hash,
 		}
 	}
 	return reqs
@@ -153,12 +177,12 @@ func (a *brokerAPI) initializeShares(
 // deleteShares deletes the state of share partitions, and reports the topics that have none left to the group
 // coordinator. It returns the outcome for each topic.
 func (a *brokerAPI) deleteShares(
-	ctx context.Context, id string, partitions []kafka.TopicIDPartition,
+	ctx context.Context, id string, work group.ShareWork,
 ) (map[kafka.UUID]error, error) {
-	reqs := shareRequests(share.Delete, id, group.ShareWork{Partitions: partitions})
+	reqs := shareRequests(share.Delete, id, work, group.RequestContext{})
 	outcomes, deleted := map[kafka.UUID]error{}, map[kafka.UUID]bool{}
 	for i, reply := range a.shareState(ctx, group.ShareWorkTimeout, reqs) {
-		if topic := partitions[i].TopicID; outcomes[topic] == nil {
+		if topic := work.Partitions[i].TopicID; outcomes[topic] == nil {
 			outcomes[topic], deleted[topic] = reply.Err, reply.Err == nil
 		}
 	}
@@ -179,7 +203,7 @@ func (a *brokerAPI) deleteGroup(ctx context.Context, id string) error {
 		switch {
 		case err != nil:
 			return err
-		case len(reply.ShareState) == 0:
+		case len(reply.ShareState.Partitions) == 0:
 			return reply.Err
 		case attempt > 0:
 			return group.ErrCoordinatorNotAvailable // some state is left; the client retries

@@ -221,13 +221,15 @@ func (a *brokerAPI) resetShares(
 		return topics, nil
 	}
 	work.Partitions = partitions
-	reqs := shareRequests(share.Initialize, req.GroupID, work)
+	reqs := shareRequests(share.Initialize, req.GroupID, work, client)
+	last := map[kafka.TopicIDPartition]int{} // of a repeated partition, the last entry applies
 	for i := range reqs {
-		reqs[i].StartOffset = offsets[i]
+		reqs[i].StartOffset, last[partitions[i]] = offsets[i], i
 	}
 	replies, err := a.initializeShares(ctx, group.ShareWorkTimeout, req.GroupID, reqs, nil)
 	for i, reply := range replies {
-		if outs[i].ErrorCode, outs[i].ErrorMessage = describeError(reply.Err); reply.Err == nil {
+		outs[i].ErrorCode, outs[i].ErrorMessage = describeError(reply.Err)
+		if reply.Err == nil && last[partitions[i]] == i {
 			recordEvent(r, ledger.Entry{
 				Group: req.GroupID, Topic: names[i], Partition: new(outs[i].Partition), Reason: ledger.ShareOffsetsReset,
 				Cause: fmt.Sprintf("the start offset was set to %d", offsets[i]), Info: ledger.AdminInfo{},
@@ -281,7 +283,7 @@ func (a *brokerAPI) deleteShareTopics(
 	if err != nil {
 		return nil, err
 	}
-	outcomes, err := a.deleteShares(ctx, req.GroupID, work.Partitions)
+	outcomes, err := a.deleteShares(ctx, req.GroupID, work)
 	if err != nil {
 		return nil, err
 	}

@@ -14,11 +14,16 @@ type LogBatch struct {
 type Claim struct {
 	Member     string
 	MaxRecords int64
-	// Exact makes MaxRecords a strict limit (record_limit, KIP-1206). Otherwise the last batch is acquired whole.
+	// Exact makes MaxRecords a strict limit (record_limit, KIP-1206). Otherwise the last batch is acquired whole,
+	// up to maxInFlight.
 	Exact bool
 	// BatchSize, if positive, ends an acquired range at the first batch boundary after this many offsets.
 	BatchSize int64
 }
+
+// maxInFlight limits the offsets in flight when a batch is acquired beyond Limits.RecordLocks. Even with a range for
+// each offset and a gap after each, the state then fits in a record of 1 MB.
+const maxInFlight = 20_000
 
 // room returns how many more offsets may be in flight. Offsets that never held a deliverable record do not count.
 func (p *Partition) room() int64 {
@@ -102,6 +107,7 @@ func (a *acquisition) take(b LogBatch) bool {
 		if a.Exact {
 			fresh = min(fresh, a.room, a.MaxRecords-a.taken)
 		}
+		fresh = min(fresh, a.room+max(0, maxInFlight-p.Limits.RecordLocks))
 		p.extend(p.end + fresh)
 		a.room -= fresh
 	}

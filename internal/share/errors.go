@@ -10,5 +10,6 @@ var (
 	ErrFencedStateEpoch   = errors.New("the state of the share partition was reset")
 	ErrUnknownPartition   = errors.New("unknown topic or partition")
 	ErrUninitialized      = errors.New("the share partition is not initialized: no member was assigned to it")
-	ErrMemoryFull         = errors.New("the memory for share group state is full; raise group.coordinator.max.bytes")
+	ErrStateLimit         = errors.New("the share coordinator has no room for the state; raise " +
+		"group.coordinator.max.bytes, or max.message.bytes of __share_group_state")
 )

@@ -1,6 +1,8 @@
 package share
 
 import (
+	"encoding/binary"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -20,6 +22,7 @@ func EncodeRequests(reqs []Request) kmsg.Request {
 		}, func(_ int, r *Request) kmsg.InitializeShareGroupStateRequestTopicPartition {
 			return kmsg.InitializeShareGroupStateRequestTopicPartition{
 				Partition: r.Key.Partition, StateEpoch: r.StateEpoch, StartOffset: r.StartOffset,
+				UnknownTags: numberTag(r.Client),
 			}
 		})
 		return m
@@ -51,7 +54,7 @@ func EncodeRequests(reqs []Request) kmsg.Request {
 			m.Topics = append(m.Topics, kmsg.DeleteShareGroupStateRequestTopic{TopicID: id, Partitions: list})
 		}, func(_ int, r *Request) kmsg.DeleteShareGroupStateRequestTopicPartition {
 			return kmsg.DeleteShareGroupStateRequestTopicPartition{
-				Partition: r.Key.Partition,
+				Partition: r.Key.Partition, UnknownTags: numberTag(uint32(r.StateEpoch)),
 			}
 		})
 		return m
@@ -76,7 +79,7 @@ func DecodeRequests(msg kmsg.Request) (reqs []Request) {
 			for _, p := range t.Partitions {
 				reqs = append(reqs, Request{
 					Op: Initialize, Key: Key{m.GroupID, t.TopicID, p.Partition},
-					StateEpoch: p.StateEpoch, StartOffset: p.StartOffset,
+					StateEpoch: p.StateEpoch, StartOffset: p.StartOffset, Client: numberOf(&p.UnknownTags),
 				})
 			}
 		}
@@ -104,6 +107,7 @@ func DecodeRequests(msg kmsg.Request) (reqs []Request) {
 			for _, p := range t.Partitions {
 				reqs = append(reqs, Request{
 					Op: Delete, Key: Key{m.GroupID, t.TopicID, p.Partition},
+					StateEpoch: int32(numberOf(&p.UnknownTags)),
 				})
 			}
 		}
@@ -264,14 +268,31 @@ func fromBatches[B ~stateBatch](batches []B) []Range {
 	return ranges
 }
 
-// tagEpochs is the tagged field of a ReadShareGroupState partition that carries Request.Epochs.
-const tagEpochs = 32010
+// tagExtension is the tagged field of a partition that carries what Kafka's requests lack: Request.Client for
+// Initialize, Request.Epochs for Read, and Request.StateEpoch for Delete.
+const tagExtension = 32010
+
+func numberTag(n uint32) (tags kmsg.Tags) {
+	if n != 0 {
+		tags.Set(tagExtension, binary.BigEndian.AppendUint32(nil, n))
+	}
+	return tags
+}
+
+func numberOf(tags *kmsg.Tags) (n uint32) {
+	tags.Each(func(tag uint32, value []byte) {
+		if tag == tagExtension && len(value) == 4 {
+			n = binary.BigEndian.Uint32(value)
+		}
+	})
+	return n
+}
 
 type epochList struct{ Entries []epoch.Entry }
 
 func epochsTag(entries []epoch.Entry) (tags kmsg.Tags) {
 	if len(entries) > 0 {
-		tags.Set(tagEpochs, codec.Append(nil, &epochList{entries}, 0))
+		tags.Set(tagExtension, codec.Append(nil, &epochList{entries}, 0))
 	}
 	return tags
 }
@@ -279,7 +300,7 @@ func epochsTag(entries []epoch.Entry) (tags kmsg.Tags) {
 func epochsOf(tags *kmsg.Tags) (entries []epoch.Entry) {
 	tags.Each(func(tag uint32, value []byte) {
 		var list epochList
-		if tag != tagEpochs {
+		if tag != tagExtension {
 			return
 		}
 		if _, err := codec.Decode(value, &list, 0); err == nil {

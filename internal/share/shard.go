@@ -38,7 +38,8 @@ const (
 type Request struct {
 	Op          Op
 	Key         Key
-	StateEpoch  int32   // Initialize, Write
+	StateEpoch  int32   // Initialize, Write; for Delete, the newest epoch to delete, or 0 for any
+	Client      uint32  // Initialize: a hash that names the client for its share of Config.Memory
 	LeaderEpoch int32   // Read, Write
 	StartOffset int64   // Initialize, Write
 	Complete    int32   // Write
@@ -69,8 +70,11 @@ type stored struct {
 	updates        int // records since the snapshot
 }
 
+// prepaidRanges are charged at initialization, so that ordinary writes succeed while the memory is full.
+const prepaidRanges = 16
+
 func storedBytes(key Key, s stored) int64 {
-	return int64(384 + len(key.Group) + 24*len(s.Ranges) + 16*len(s.Epochs))
+	return int64(384 + len(key.Group) + 24*max(prepaidRanges, len(s.Ranges)) + 16*len(s.Epochs))
 }
 
 // A Shard is the share coordinator of one __share_group_state partition. It is driven like a group.Shard, and is not
@@ -82,6 +86,7 @@ type Shard struct {
 	journal shard.Journal
 	held    *shard.Account
 
+	maxBatchBytes     int
 	highWatermark     int64
 	nextCold, nextCut time.Time // deadlines of the cold snapshots and of pruning; zero while not loaded
 	active            bool      // a request has written since the last cold snapshots
@@ -92,13 +97,21 @@ type Shard struct {
 func NewShard(config Config) *Shard {
 	held := &shard.Account{Memory: config.Memory}
 	return &Shard{
-		config: config, image: metadata.EmptyImage(), held: held, active: true,
+		config: config, image: metadata.EmptyImage(), held: held, active: true, maxBatchBytes: math.MaxInt,
 		states: shard.NewTable(shard.Watch[Key, stored]{Size: storedBytes, Held: held.Add}),
 	}
 }
 
 // SetImage sets the metadata in which topics are looked up.
 func (s *Shard) SetImage(image *metadata.Image) { s.image = image }
+
+// SetMaxBatchBytes sets the largest batch that the shard's partition accepts.
+func (s *Shard) SetMaxBatchBytes(n int) { s.maxBatchBytes = n }
+
+// fits reports whether a record with these ranges fits in a batch, whatever leader epochs are added to it.
+func (s *Shard) fits(key Key, ranges []Range) bool {
+	return 256+len(key.Group)+16*storedEpochs+20*len(ranges) <= s.maxBatchBytes
+}
 
 // Replay applies the record at offset. An update without a snapshot is left over from pruning; a later record
 // supersedes it.
@@ -148,7 +161,8 @@ func (s *Shard) Release() { s.held.Release() }
 // Handle serves a request. The reply waits until all records so far are committed.
 //
 // Initialize resets the state. Read fences older leaders, and truncates the state to the part of the log that the
-// reader still has. Write merges a change, and requires a Read since the last Initialize.
+// reader still has. Write merges a change, and requires a Read since the last Initialize. Delete leaves state
+// with a newer epoch alone: it was initialized while the request was delayed.
 func (s *Shard) Handle(now time.Time, to shard.ReplyTo, req *Request) Effects {
 	var fx Effects
 	reply := &Reply{}
@@ -160,9 +174,9 @@ func (s *Shard) Handle(now time.Time, to shard.ReplyTo, req *Request) Effects {
 		case Read:
 			reply.State = *s.read(now, req, old.State, &fx)
 		case Write:
-			s.write(now, req, old, &fx)
+			reply.Err = s.write(now, req, old, &fx)
 		case Delete:
-			if known {
+			if known && (req.StateEpoch == 0 || old.StateEpoch <= req.StateEpoch) {
 				fx.Append(&Record{Key: req.Key})
 			}
 		case Summarize:
@@ -195,8 +209,8 @@ func (s *Shard) check(req *Request, old *State) error {
 	case !s.exists(req.Key):
 		return ErrUnknownPartition
 	case req.Op == Initialize && old == nil &&
-		!s.held.Admits(req.Key.Group, storedBytes(req.Key, stored{State: &State{}})):
-		return ErrMemoryFull
+		!s.held.Admits(fmt.Sprint(req.Client), storedBytes(req.Key, stored{State: &State{}})):
+		return ErrStateLimit
 	}
 	return nil
 }
@@ -242,19 +256,26 @@ func (s *Shard) read(now time.Time, req *Request, old *State, fx *Effects) *Stat
 	return snapshot(now, req.Key, next, fx)
 }
 
-func (s *Shard) write(now time.Time, req *Request, old stored, fx *Effects) {
+func (s *Shard) write(now time.Time, req *Request, old stored, fx *Effects) error {
 	u := &Update{
 		SnapshotEpoch: old.SnapshotEpoch, LeaderEpoch: req.LeaderEpoch, Complete: req.Complete, Ranges: req.Ranges,
 		StartOffset: max(old.StartOffset, req.StartOffset), // a write that timed out may arrive after its retry
 	}
+	if len(u.Ranges) == 0 && u.StartOffset == old.StartOffset && u.LeaderEpoch == old.LeaderEpoch {
+		return nil // the leader only checks that it is not fenced
+	}
+	next := old.apply(u)
+	fits := s.fits(req.Key, next.Ranges)
 	switch {
-	case len(u.Ranges) == 0 && u.StartOffset == old.StartOffset && u.LeaderEpoch == old.LeaderEpoch:
-		// The leader only checks that it is not fenced.
-	case old.updates >= s.config.UpdatesPerSnapshot:
-		snapshot(now, req.Key, *old.apply(u), fx)
+	case !s.fits(req.Key, u.Ranges), !fits && len(next.Ranges) > len(old.Ranges), // oversized state may still shrink
+		!s.held.Admits(req.Key.Group, storedBytes(req.Key, stored{State: next})-storedBytes(req.Key, old)):
+		return ErrStateLimit
+	case fits && old.updates >= s.config.UpdatesPerSnapshot:
+		snapshot(now, req.Key, *next, fx)
 	default:
 		fx.Append(&Record{Key: req.Key, Update: u})
 	}
+	return nil
 }
 
 // snapshot writes state with the next snapshot epoch, and returns it.
@@ -290,7 +311,7 @@ func (s *Shard) Tick(now time.Time) Effects {
 		switch {
 		case !s.exists(key):
 			fx.Append(&Record{Key: key})
-		case !cold:
+		case !cold, !s.fits(key, state.Ranges): // an oversized record would fail the others too
 		case age < 0 || age >= s.config.ColdSnapshotInterval:
 			snapshot(now, key, *state.State, &fx).CreatedAt = state.CreatedAt
 		case state.updates > 0:

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/shard"
 )
 
 // A fixture is a shard whose records are encoded and committed at once.
@@ -158,5 +159,61 @@ func TestPruningKeepsTheState(t *testing.T) {
 	f.SetImage(metadata.EmptyImage())
 	if f.apply(f.Tick(f.now.Add(time.Hour))); len(f.states.Newest()) > 0 {
 		t.Error("the state of a deleted topic remains")
+	}
+}
+
+// alternating returns n ranges from offset first on that cannot be merged.
+func alternating(first, n int64) (ranges []Range) {
+	for i := range n {
+		ranges = append(ranges, Range{first + 2*i, first + 2*i, Acknowledged, 1})
+	}
+	return ranges
+}
+
+func TestStateIsLimitedToOneRecord(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.read(0, 0)
+	f.SetMaxBatchBytes(1 << 20)
+	if err := f.write(0, 0, alternating(1, 2*maxInFlight+1)...); err != nil {
+		t.Fatal("the largest state of a leader:", err)
+	}
+	if err := f.write(0, 0, alternating(100_001, maxInFlight)...); !errors.Is(err, ErrStateLimit) {
+		t.Error("a write that outgrows the snapshot:", err)
+	}
+	f.SetMaxBatchBytes(10_000)
+	if fx := f.Tick(f.now.Add(time.Hour)); len(fx.Records) > 0 {
+		t.Error("Tick writes an oversized snapshot")
+	}
+	for start := range int64(5) {
+		if err := f.write(0, start+1); err != nil || f.log[len(f.log)-1].Update == nil {
+			t.Error("oversized state cannot shrink:", err)
+		}
+	}
+}
+
+func TestFullMemoryRejectsOnlyLargeWrites(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.read(0, 0)
+	f.held.Memory = &shard.Memory{Max: 1}
+	if err := f.write(0, 0, alternating(1, prepaidRanges)...); err != nil {
+		t.Error(err)
+	}
+	if err := f.write(0, 0, alternating(1, 100)...); !errors.Is(err, ErrStateLimit) {
+		t.Error(err)
+	}
+}
+
+func TestADelayedDeleteKeepsNewerState(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.do(Request{Op: Delete, StateEpoch: 1})
+	if err := f.do(Request{Op: Read}).Err; err != nil {
+		t.Error("after an older Delete:", err)
+	}
+	f.do(Request{Op: Delete, StateEpoch: 2})
+	if err := f.do(Request{Op: Read}).Err; !errors.Is(err, ErrUninitialized) {
+		t.Error("after a current Delete:", err)
 	}
 }

@@ -21,6 +21,10 @@ const (
 	maxReadBatches = 8192
 )
 
+// maxSkippedReads limits the reads without a deliverable record, such as those of a large aborted transaction, after
+// which a fetch checks its deadline and serves its other partitions.
+const maxSkippedReads = 16
+
 // A quota is what a fetch may still acquire.
 type quota struct {
 	share.Claim
@@ -34,7 +38,7 @@ type acquisition struct {
 	ranges []share.Range
 	read   *replica.FetchResult // holds the batches that contain the ranges
 	commit *commit
-	// pending is set if the records are in the remote tier and not available yet.
+	// pending is set if the records are in the remote tier and not available yet, or if more remains to be skipped.
 	pending bool
 }
 
@@ -86,7 +90,8 @@ func (p *partition) readable(most int, connection uint64) int {
 func (p *partition) acquire(q *quota) (acquisition, error) {
 	p.acquiring.Lock()
 	defer p.acquiring.Unlock()
-	for previous := int64(-1); ; {
+	previous := int64(-1)
+	for range maxSkippedReads {
 		from, span := p.position(q.MaxRecords)
 		if span == 0 || from == previous {
 			return acquisition{}, nil
@@ -103,6 +108,7 @@ func (p *partition) acquire(q *quota) (acquisition, error) {
 		}
 		previous = from // try again if the batches were skipped or deleted
 	}
+	return acquisition{pending: true}, nil
 }
 
 // acquireFrom acquires records of f, a read at offset from, and trims f to the batches that contain them.

@@ -250,7 +250,7 @@ func (f *fetcher) reopen() {
 }
 
 // attempt acquires records if MinBytes are available or last is set. It reports whether the fetch is complete, and
-// whether a partition waits for the remote tier.
+// whether a partition has to be polled.
 func (f *fetcher) attempt(last bool) (done, pending bool) {
 	f.reopen()
 	req := f.req

@@ -60,28 +60,53 @@ type Options struct {
 var (
 	ErrSessionNotFound     = errors.New("share session not found")
 	ErrInvalidSessionEpoch = errors.New("invalid share session epoch")
-	ErrSessionLimitReached = errors.New("the limit of share sessions is reached; raise group.share.max.share.sessions")
+	ErrSessionLimitReached = errors.New("the limit of share sessions is reached")
 )
 
 // maxLoading limits the share partitions that load at the same time, because each has a goroutine and clients can name
 // any number of groups.
 const maxLoading = 2048
 
+// Limits of one connection, so that it cannot take all sessions or loads. A consumer needs one session.
+const (
+	maxConnectionSessions = 16
+	maxConnectionLoading  = maxLoading / 4
+)
+
+// usage counts what a connection holds.
+type usage struct{ sessions, loading int }
+
+// charge changes the usage of a connection and of the broker. The caller holds m.mu.
+func (m *Manager) charge(connection uint64, change usage) {
+	m.total = usage{m.total.sessions + change.sessions, m.total.loading + change.loading}
+	u := m.connections[connection]
+	if u = (usage{u.sessions + change.sessions, u.loading + change.loading}); u == (usage{}) {
+		delete(m.connections, connection)
+	} else {
+		m.connections[connection] = u
+	}
+}
+
+// mayLoad reports whether a connection may start to load another partition. The caller holds m.mu.
+func (m *Manager) mayLoad(connection uint64) bool {
+	return m.total.loading < maxLoading && m.connections[connection].loading < maxConnectionLoading
+}
+
 var errTooManyLoads = errors.New("too many share partitions are loading")
 
 // A Manager holds the share sessions and share partitions of a broker. It is safe for concurrent use.
 type Manager struct {
-	o       Options
-	life    context.Context
-	cancel  context.CancelFunc
-	counts  counts
-	loading atomic.Int32 // partitions whose state is being read
-	began   time.Time
+	o      Options
+	life   context.Context
+	cancel context.CancelFunc
+	counts counts
+	began  time.Time
 
-	mu       sync.Mutex
-	groups   map[string]*group
-	sessions int
-	held     shard.Account
+	mu          sync.Mutex
+	groups      map[string]*group
+	total       usage
+	connections map[uint64]usage
+	held        shard.Account
 
 	jobMu sync.Mutex // leaf lock; orders the start of jobs before the wait in Close
 	jobs  sync.WaitGroup
@@ -106,7 +131,10 @@ func New(o Options) *Manager {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	m := &Manager{o: o, groups: map[string]*group{}, held: shard.Account{Memory: o.Memory}, began: time.Now()}
+	m := &Manager{
+		o: o, groups: map[string]*group{}, connections: map[uint64]usage{}, held: shard.Account{Memory: o.Memory},
+		began: time.Now(),
+	}
 	m.life, m.cancel = context.WithCancel(context.Background())
 	return m
 }
@@ -173,12 +201,18 @@ func (m *Manager) partition(s *session, id kafka.TopicIDPartition, load bool) (*
 		return nil, core.ErrClosed
 	}
 	if p = s.group.partitions[id]; p == nil || p.life.Err() != nil {
-		if m.loading.Load() >= maxLoading {
+		if !m.mayLoad(s.connection) {
 			return nil, errTooManyLoads
 		}
-		m.loading.Add(1)
 		p = newPartition(m, s.group, hosted, role.LeaderEpoch)
 		s.group.partitions[id] = p
+		m.charge(s.connection, usage{loading: 1})
+		m.start(func() {
+			p.load()
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.charge(s.connection, usage{loading: -1})
+		})
 	}
 	return p, nil
 }
@@ -259,7 +293,7 @@ func (m *Manager) Stats() Stats {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s.Sessions = m.sessions
+	s.Sessions = m.total.sessions
 	for _, g := range m.groups {
 		s.Partitions += len(g.partitions)
 	}

@@ -24,6 +24,8 @@ var errReload = fmt.Errorf("%w: the share partition was reloaded", core.ErrNotLe
 const (
 	firstPause = 20 * time.Millisecond
 	maxPause   = time.Second
+	// rejectedTries selects the pause after a rejected write, which keeps reloads from spinning.
+	rejectedTries = 5
 )
 
 // sentEpochs limits the leader epochs that are sent to the coordinator for comparison.
@@ -97,7 +99,6 @@ func newPartition(m *Manager, g *group, hosted *replica.Partition, leaderEpoch i
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.unwatch = hosted.WatchHighWatermark(func(int64) { p.logChanged() })
-	m.start(p.load)
 	return p
 }
 
@@ -165,7 +166,6 @@ func (p *partition) call(req share.Request) share.Reply {
 
 // load reads the state from the coordinator, which also fences the previous leader.
 func (p *partition) load() {
-	defer p.m.loading.Add(-1)
 	for tries := 0; ; tries++ {
 		epochs := p.hosted.LeaderEpochs()
 		if !p.leads() {
@@ -186,6 +186,9 @@ func (p *partition) load() {
 			return
 		case errors.Is(reply.Err, share.ErrUninitialized):
 			p.close(fmt.Errorf("%w: %v", shard.ErrUnknownServer, reply.Err)) // the code that clients expect
+			return
+		case errors.Is(reply.Err, share.ErrInvalidRequest):
+			p.close(reply.Err)
 			return
 		case tries == 0 && p.life.Err() == nil:
 			p.warn("share partition failed to load; retrying", reply.Err)
@@ -318,6 +321,12 @@ func (p *partition) outcome(err error, report bool) error {
 	case errors.Is(err, share.ErrFencedLeaderEpoch):
 		p.close(core.ErrNotLeaderOrFollower)
 	case errors.Is(err, share.ErrFencedStateEpoch), errors.Is(err, share.ErrUninitialized):
+		p.close(errReload)
+	case errors.Is(err, share.ErrStateLimit):
+		// A retry would fail too. From the stored state, delivery can advance the start offset and so make room.
+		p.m.counts.failedWrites.Add(1)
+		p.warn("share partition state was rejected; reloading the stored state", err)
+		p.pause(rejectedTries)
 		p.close(errReload)
 	}
 	if p.life.Err() != nil {

@@ -27,6 +27,7 @@ const (
 type session struct {
 	group      *group
 	member     string
+	connection uint64                   // that opened the session
 	epoch      int32                    // of the next request
 	partitions []kafka.TopicIDPartition // replaced, never modified
 	bytes      int64
@@ -77,12 +78,22 @@ func (m *Manager) open(req *Request, old *session) (turn, error) {
 	if slices.ContainsFunc(req.Partitions, func(p RequestPartition) bool { return len(p.Acknowledgements) > 0 }) {
 		return turn{}, fmt.Errorf("%w: the first request of a session cannot acknowledge", share.ErrInvalidRequest)
 	}
-	t := turn{session: &session{member: req.Member, epoch: 1}}
+	t := turn{session: &session{member: req.Member, connection: req.Connection, epoch: 1}}
 	t.targets, t.added = changed(nil, req)
-	if old == nil && m.sessions >= m.o.MaxSessions || !m.resize(t.session, req, t.targets) {
-		return turn{}, ErrSessionLimitReached
+	if old != nil {
+		t.bytes = old.bytes // only the difference has to be admitted
+	}
+	switch {
+	case old == nil && m.total.sessions >= m.o.MaxSessions:
+		return turn{}, fmt.Errorf("%w; raise group.share.max.share.sessions", ErrSessionLimitReached)
+	case (old == nil || old.connection != req.Connection) &&
+		m.connections[req.Connection].sessions >= maxConnectionSessions:
+		return turn{}, fmt.Errorf("%w: a connection may have %d", ErrSessionLimitReached, maxConnectionSessions)
+	case !m.resize(t.session, req, t.targets):
+		return turn{}, fmt.Errorf("%w; raise group.coordinator.max.bytes", ErrSessionLimitReached)
 	}
 	if old != nil {
+		old.bytes = 0
 		m.remove(old)
 	}
 	g := m.groups[req.Group]
@@ -93,7 +104,7 @@ func (m *Manager) open(req *Request, old *session) (turn, error) {
 	s := t.session
 	s.group, g.sessions[s.member] = g, s
 	g.unused.Store(false)
-	m.sessions++
+	m.charge(s.connection, usage{sessions: 1})
 	s.unwatch = req.OnDisconnect(func() { m.end(s) })
 	return t, nil
 }
@@ -140,7 +151,7 @@ func (m *Manager) remove(s *session) {
 	s.closed.Store(true)
 	s.unwatch()
 	delete(s.group.sessions, s.member)
-	m.sessions--
+	m.charge(s.connection, usage{sessions: -1})
 	m.held.Add(-s.bytes)
 }
 

@@ -107,3 +107,13 @@ func TestB136_a_crash_keeps_acknowledgements_and_redelivers_the_rest(t *testing.
 		q.addr = n.Addr("PLAINTEXT").String()
 	}
 }
+
+func TestAFetchWithAGroupIDThatCannotBeStoredIsRejected(t *testing.T) {
+	t.Parallel()
+	a := newQueue(t, startStele(t, t.TempDir()).Addr("PLAINTEXT").String(), "long").session("a")
+	req := a.request(1)
+	req.GroupID = new(strings.Repeat("g", 1<<15))
+	if got := a.send(req); got != "ErrorCode=INVALID_REQUEST" {
+		t.Error(got)
+	}
+}
