@@ -188,3 +188,14 @@ func TestHealthyClusterUnderLoadHasNoFindings(t *testing.T) {
 	}
 	c.serves("/", "The cluster is healthy.")
 }
+
+func TestRetentionRiskOfAShareGroup(t *testing.T) {
+	c := newCluster(t, 1, "share.coordinator.state.topic.num.partitions=1")
+	c.sh("stele topic create jobs --config retention.ms=3600000")
+	old := &kgo.Record{Topic: "jobs", Timestamp: time.Now().Add(-50 * time.Minute)}
+	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
+	c.retry("stele group reset-offsets workers --share --topic jobs --to earliest --execute")
+	c.finds("retention-risk", "workers (Empty) is 1 record behind in jobs-0")
+	c.sh("stele consume jobs --share-group workers --count 1")
+	c.healthy()
+}

@@ -5,7 +5,11 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
@@ -31,13 +35,17 @@ var differences = map[string]string{
 }
 
 func startStele(t *testing.T, dir string, more ...string) *node.Node {
+	return startWith(t, dir, node.Options{}, more...)
+}
+
+func startWith(t *testing.T, dir string, options node.Options, more ...string) *node.Node {
 	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: slices.Concat([]string{
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
 	}, settings, more)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := node.Start(t.Context(), c, slog.New(slog.DiscardHandler), node.Options{})
+	n, err := node.Start(t.Context(), c, slog.New(slog.DiscardHandler), options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,5 +123,27 @@ func TestAFetchWithAGroupIDThatCannotBeStoredIsRejected(t *testing.T) {
 	req.GroupID = new(strings.Repeat("g", 1<<15))
 	if got := a.send(req); got != "ErrorCode=INVALID_REQUEST" {
 		t.Error(got)
+	}
+}
+
+func TestLostStateIsInitializedAgain(t *testing.T) {
+	t.Parallel()
+	var ahead atomic.Int64
+	n := startWith(t, t.TempDir(), node.Options{
+		Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
+	})
+	q := newQueue(t, n.Addr("PLAINTEXT").String(), "lost")
+	q.produce(3)
+	q.must(&kmsg.DeleteShareGroupStateRequest{GroupID: q.name, Topics: []kmsg.DeleteShareGroupStateRequestTopic{
+		{TopicID: q.id, Partitions: []kmsg.DeleteShareGroupStateRequestTopicPartition{{}}},
+	}})
+	a := q.session("a")
+	if got := a.send(a.request(10)); !strings.Contains(got, "UNKNOWN_SERVER_ERROR") {
+		t.Fatal("without state:", got)
+	}
+	ahead.Store(int64(31 * time.Second))
+	q.must(q.heartbeat("first", 0))
+	if got := a.send(a.request(10)); got != "{{{FirstOffset=0 LastOffset=2 DeliveryCount=1}}}" {
+		t.Error("after the check:", got)
 	}
 }
