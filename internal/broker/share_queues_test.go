@@ -18,7 +18,8 @@ func TestSlowShareRequestsDoNotDelayOtherGroupsOrPartitions(t *testing.T) {
 			sizes <- len(calls)
 		})
 		add := func(partition int32, group string) {
-			queues.add(shareRoute{1, partition}, &shareCall{ctx: t.Context(), req: share.Request{Key: share.Key{Group: group}}})
+			req := share.Request{Key: share.Key{Group: group}}
+			queues.add(shareRoute{1, partition}, &shareCall{ctx: t.Context(), req: req})
 			synctest.Wait()
 		}
 		add(0, "slow")

@@ -39,7 +39,8 @@ func (r *shareRig) write(fx Effects) Response {
 }
 
 func (r *shareRig) heartbeat(epoch int32) *ShareHeartbeatReply {
-	return r.write(r.s.ShareGroups().Heartbeat(r.now, 1, RequestContext{}, shareRequest("a", epoch))).(*ShareHeartbeatReply)
+	fx := r.s.ShareGroups().Heartbeat(r.now, 1, RequestContext{}, shareRequest("a", epoch))
+	return r.write(fx).(*ShareHeartbeatReply)
 }
 
 func TestShareMembersThatAreGoneHoldNoMemory(t *testing.T) {

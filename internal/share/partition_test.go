@@ -191,7 +191,8 @@ func TestAHugeBatchIsAcquiredInParts(t *testing.T) {
 	p, now, log := NewPartition(&State{}, modelLimits), time.Unix(1, 0), []LogBatch{{Last: 59_999}}
 	for first := int64(0); first < 60_000; first += maxInFlight {
 		from, _ := p.Next(1)
-		got, want := p.Acquire(now, Claim{Member: "a", MaxRecords: 1}, from, log), Range{first, first + maxInFlight - 1, Acquired, 1}
+		got := p.Acquire(now, Claim{Member: "a", MaxRecords: 1}, from, log)
+		want := Range{first, first + maxInFlight - 1, Acquired, 1}
 		if !slices.Equal(got, []Range{want}) {
 			t.Fatalf("acquired %v, want %v", got, want)
 		}

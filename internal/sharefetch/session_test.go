@@ -20,7 +20,8 @@ func TestOneConnectionCannotTakeAllSessionsOrLoads(t *testing.T) {
 	m := New(Options{MaxSessions: 2 * maxConnectionSessions})
 	defer m.Close()
 	for i := range 2 * maxConnectionSessions {
-		if _, err := openSession(m, 1, fmt.Sprint(i)); errors.Is(err, ErrSessionLimitReached) != (i >= maxConnectionSessions) {
+		_, err := openSession(m, 1, fmt.Sprint(i))
+		if errors.Is(err, ErrSessionLimitReached) != (i >= maxConnectionSessions) {
 			t.Fatalf("session %d: %v", i, err)
 		}
 	}
