@@ -221,7 +221,7 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 		spaced(secure+"plain.sasl.jaas.config="+jaas) + "MIIEvQIBADANBgkqhkiG9w0BAQEFAAhush= "
 	for _, d := range config.BrokerDefs() {
 		if d.Sensitive() && d.Support.Level != config.Unsupported {
-			given += d.Name + "=hush "
+			given += d.Name + "=hush=hush " // also a valid list of HTTP headers
 		}
 	}
 	withCluster(t, given, 1, func(c *cluster) {
