@@ -26,6 +26,7 @@ SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run test race lint vulncheck interop differential sim $(SIMULATORS) chaos
 .PHONY: mutants soak browser packaging bench fuzz clean
+.PHONY: migration upgrade registry
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -72,6 +73,15 @@ vulncheck: ## check for known vulnerabilities; needs access to the Go vulnerabil
 interop: ## other people's clients and Apache Kafka's own tools against a running node
 	test/interop/run.sh
 
+migration: ## Kafka to Stele and back, and an upgrade from an old build, under load; needs the full git history
+	$(TEST) -tags interop -timeout 30m -v ./test/interop/migration
+
+upgrade: ## only the rolling upgrade from an old build; needs Go and the full git history
+	$(TEST) -tags interop -v -run '^TestRollingUpgrade$$' ./test/interop/migration
+
+registry: ## the schema registry Karapace on a node; clones it from GitHub, and needs Python 3.8 to 3.11
+	$(TEST) -tags interop -v ./test/interop/registry
+
 browser: ## the web console in headless Chromium; SCREENSHOTS=dir saves its pages
 	$(TEST) -tags browser ./test/browser
 
@@ -114,7 +124,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(MAKE) race NO_RACE=/test/lint RACE_SEEDS=
 	$(MAKE) sim SEEDS=3000
 	ROUNDS=20 $(TEST) -timeout 1h ./test/replication
-	$(MAKE) browser differential
+	$(MAKE) browser differential migration
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	$(MAKE) mutants TURN=
 	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80'

@@ -229,22 +229,36 @@ func fanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error))
 
 // Quorum returns the state of the metadata quorum.
 func (d *Direct) Quorum(ctx context.Context) (*kmsg.DescribeQuorumResponseTopicPartition, error) {
-	req := kmsg.NewPtrDescribeQuorumRequest()
-	req.Topics = []kmsg.DescribeQuorumRequestTopic{
-		{Topic: kafka.MetadataTopic, Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{}}},
+	q, err := d.QuorumWithEndpoints(ctx)
+	if err != nil {
+		return nil, err
 	}
-	resp, err := req.RequestWith(ctx, d.controller)
+	return &q.DescribeQuorumResponseTopicPartition, nil
+}
+
+// QuorumWithEndpoints is like Quorum, and includes the voters' endpoints.
+func (d *Direct) QuorumWithEndpoints(ctx context.Context) (*Quorum, error) {
+	return RequestQuorum(ctx, d.controller)
+}
+
+// Features returns the supported and finalized features of the broker that supplied the metadata.
+func (d *Direct) Features(ctx context.Context) (*kmsg.ApiVersionsResponse, error) {
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName, req.ClientSoftwareVersion = "stele", "cli"
+	resp, err := req.RequestWith(ctx, d.seed)
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
-	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
-		return nil, WrapError("describe the quorum", cmp.Or(err, errPartitionOmitted))
+	if err != nil {
+		return nil, WrapError("describe the features", err)
 	}
-	p := &resp.Topics[0].Partitions[0]
-	if err := quorumError(p.ErrorCode); err != nil {
-		return nil, err
-	}
-	return p, nil
+	return resp, nil
+}
+
+// BrokerSettings returns the settings that differ from the defaults, by broker; see RequestSettings. missing names the
+// brokers that failed.
+func (d *Direct) BrokerSettings(ctx context.Context) (settings map[int32][]Setting, missing error) {
+	return fanOut(d, func(id int32, conn *kgo.Broker) ([]Setting, error) { return RequestSettings(ctx, conn, id) })
 }
 
 // Reassigning returns the replicas that reassignments are adding, by partition.

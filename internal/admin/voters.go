@@ -50,6 +50,25 @@ func checkMajorityWithout(voters []Voter, leaving int32) error {
 
 // ListVoters returns the voters as the active controller reports them, and the cluster ID.
 func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, clusterID string, err error) {
+	quorum, clusterID, err := describeVoters(ctx, client)
+	if err != nil {
+		return nil, "", err
+	}
+	voters = []Voter{}
+	for _, r := range quorum.CurrentVoters {
+		role := "voter"
+		if r.ReplicaID == quorum.LeaderID {
+			role = "leader"
+		}
+		voters = append(voters, Voter{
+			r.ReplicaID, kafka.UUID(r.ReplicaDirectoryID).String(), role, quorum.addresses(r.ReplicaID), r.LogEndOffset,
+			r.LastFetchTimestamp,
+		})
+	}
+	return voters, clusterID, nil
+}
+
+func describeVoters(ctx context.Context, client *kgo.Client) (quorum *Quorum, clusterID string, err error) {
 	cluster, err := kmsg.NewPtrDescribeClusterRequest().RequestWith(ctx, client)
 	if err == nil {
 		err = kerr.ErrorForCode(cluster.ErrorCode)
@@ -57,43 +76,8 @@ func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, cluste
 	if err != nil {
 		return nil, "", WrapError("describe the cluster", err)
 	}
-	req := kmsg.NewPtrDescribeQuorumRequest()
-	topic := kmsg.NewDescribeQuorumRequestTopic()
-	topic.Topic = kafka.MetadataTopic
-	topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
-	req.Topics = append(req.Topics, topic)
-	resp, err := req.RequestWith(ctx, client)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
-	if err != nil {
-		return nil, "", WrapError("describe the quorum", err)
-	}
-	where := map[int32][]string{}
-	for _, n := range resp.Nodes {
-		for _, l := range n.Listeners {
-			where[n.NodeID] = append(where[n.NodeID], net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port))))
-		}
-	}
-	voters = []Voter{}
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			if err := quorumError(p.ErrorCode); err != nil {
-				return nil, "", err
-			}
-			for _, r := range p.CurrentVoters {
-				role := "voter"
-				if r.ReplicaID == p.LeaderID {
-					role = "leader"
-				}
-				voters = append(voters, Voter{
-					r.ReplicaID, kafka.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset,
-					r.LastFetchTimestamp,
-				})
-			}
-		}
-	}
-	return voters, cluster.ClusterID, nil
+	quorum, err = RequestQuorum(ctx, client)
+	return quorum, cluster.ClusterID, err
 }
 
 // identifyController returns the node ID, directory ID and endpoints of the controller at addr.
@@ -146,13 +130,25 @@ func AddVoter(
 	ctx context.Context, client *kgo.Client, access ControllerAccess, host string, port uint16,
 ) (voter metadata.VotersEntry, err error) {
 	addr := net.JoinHostPort(host, strconv.Itoa(int(port)))
-	_, clusterID, err := ListVoters(ctx, client)
+	quorum, clusterID, err := describeVoters(ctx, client)
 	if err != nil {
 		return voter, err
 	}
-	voter, err = identifyController(ctx, access, addr, clusterID)
+	found, err := access.Probe(ctx, addr)
+	if err == nil && found.Kafka {
+		voter, err = identifyKafkaController(ctx, access, addr, quorum)
+	} else {
+		voter, err = identifyController(ctx, access, addr, clusterID)
+	}
 	if err != nil {
 		return voter, fmt.Errorf("identify the controller at %s (is that its controller listener?): %w", addr, err)
+	}
+	// If the leader is unreachable from here, it rejects the request itself, with a less clear error.
+	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	if leader, err := access.Probe(limited, quorum.Address(quorum.LeaderID)); err == nil && leader.Kafka != found.Kafka {
+		return voter, fmt.Errorf("add node %d as a voter: it runs %s and the active controller runs %s, which cannot "+
+			"vote together; `stele migrate status` shows the next step", voter.VoterID, found.Software(), leader.Software())
 	}
 	req := kmsg.NewPtrAddRaftVoterRequest()
 	req.ClusterID, req.VoterID, req.VoterDirectoryID = &clusterID, voter.VoterID, voter.VoterDirectoryID

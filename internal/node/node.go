@@ -323,7 +323,13 @@ func (n *Node) fail(err error) {
 // features returns the supported and finalized features for ApiVersions.
 func (n *Node) features() network.Features {
 	var shown network.Features
+	// A Kafka leader adds a voter only if that supports the quorum's kraft.version. This controller could never vote
+	// there, and the leader would count its broker's fetches as acknowledgements.
+	withoutVote := n.image.Load() != nil && n.host != nil && !n.host.Status().Voting
 	for _, f := range metadata.SupportedFeatures() {
+		if f.Name == metadata.FeatureKRaftVersion && withoutVote {
+			continue
+		}
 		supported := kmsg.NewApiVersionsResponseSupportedFeature()
 		supported.Name, supported.MinVersion, supported.MaxVersion = f.Name, f.Min, f.Max
 		shown.Supported = append(shown.Supported, supported)

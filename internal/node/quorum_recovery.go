@@ -292,7 +292,7 @@ func archiveMetadata(fsys vfs.FS, dir, name string) (err error) {
 	if err := fsys.Rename(tmp, name); err != nil {
 		return err
 	}
-	return fsys.SyncDir(dir)
+	return fsys.SyncDir(filepath.Dir(name))
 }
 
 func archiveFile(fsys vfs.FS, archive *tar.Writer, dir, member string) error {

@@ -280,6 +280,7 @@ func (n *Node) addStatus(status *wire.NodeStatus) {
 			}
 		}
 	}
+	status.KRaftVersion = n.broker.KRaftVersion()
 	if n.host != nil && !n.host.Status().Voting {
 		status.WithoutVote = n.ownController()
 	}

@@ -33,6 +33,9 @@ type takeover struct {
 
 	log   *quorum.KafkaLog
 	clean bool
+	// rejoin is set if the log belongs to a quorum of other nodes, whose leader is in leaderEpoch.
+	rejoin      bool
+	leaderEpoch int32
 	// problems block the takeover. kept lists data that is preserved but not supported.
 	problems, kept []string
 	unlock         func()
@@ -56,7 +59,7 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 		return nil, nil
 	}
 	if !n.config.HasRole("controller") {
-		return nil, n.checkBrokerTakeover()
+		return nil, n.checkBrokerTakeover(ctx)
 	}
 	found, err := quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id)
 	if err != nil || found == nil {
@@ -88,14 +91,8 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 	if t.log == nil {
 		return nil, fmt.Errorf("data directory %s changed during inspection: start again", n.plan.MetadataDir)
 	}
-	if !n.config.HasRole("broker") {
-		t.problem("this node is configured without the role broker: only a node that is broker and controller is taken over")
-	}
-	if voters, err := n.staticVoters(); err != nil {
+	if err := n.checkVoters(ctx, t); err != nil {
 		return nil, err
-	} else if len(voters) > 1 {
-		t.problem("controller.quorum.voters names %d voters: a single node is taken over by itself, more can join it later",
-			len(voters))
 	}
 	if err := t.check(ctx); err != nil {
 		return nil, err
@@ -112,7 +109,7 @@ const takeoverMarkerName = "takeover-checked"
 
 // checkBrokerTakeover runs the takeover checks for a node with only the broker role, on the replicas in its
 // directories. It uses Kafka's local copy of the metadata log; the replica manager checks the current metadata again.
-func (n *Node) checkBrokerTakeover() error {
+func (n *Node) checkBrokerTakeover(ctx context.Context) error {
 	found, err := quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id)
 	if err != nil {
 		n.logger.Warn("takeover checks skipped: the local copy of the metadata log cannot be read", "cause", err)
@@ -129,6 +126,12 @@ func (n *Node) checkBrokerTakeover() error {
 		return err
 	}
 	defer t.release()
+	// The leader would count this broker's fetches as a voter's acknowledgements, although it stores nothing.
+	if slices.Contains(found.Voters, n.id) {
+		if _, err := n.confirmNotVoter(ctx, found); err != nil {
+			t.problem("%v", err)
+		}
+	}
 	for _, dir := range n.config.LogDirs() {
 		entries, _ := n.fs.ReadDir(dir) // a directory that cannot be read goes offline
 		for _, entry := range entries {
@@ -179,7 +182,6 @@ func (t *takeover) keep(format string, args ...any) {
 }
 
 func (t *takeover) check(ctx context.Context) error {
-	t.problems = append(t.problems, t.log.Problems(t.self)...)
 	t.clean = true
 	for _, dir := range t.logDirs {
 		if _, err := t.fs.Stat(filepath.Join(dir, log.CleanShutdownName)); err != nil {
@@ -189,11 +191,6 @@ func (t *takeover) check(ctx context.Context) error {
 	img := t.log.Image
 	if err := t.checkMetadataNotLost(); err != nil {
 		return err
-	}
-	for id := range img.Brokers().All() {
-		if id != t.self.NodeID {
-			t.problem("broker %d is registered too: only a single node is taken over (unregister brokers that are gone for good)", id)
-		}
 	}
 	t.noteUnsupportedMetadata(img)
 	for _, topic := range img.Topics().All() {
@@ -244,11 +241,10 @@ func (t *takeover) noteUnsupportedMetadata(img *metadata.Image) {
 	}
 }
 
-// partition checks that a partition's replica is present on this node.
+// partition checks that a partition's replica is present, if it has one on this node.
 func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error {
 	name := fmt.Sprintf("%s-%d", topic.Name, p.ID)
 	if !slices.Contains(p.Replicas, t.self.NodeID) {
-		t.problem("partition %s has no replica on this node", name)
 		return nil
 	}
 	if id, ok := p.Directory(t.self.NodeID); ok && !id.Reserved() && t.ids[id] == "" {
@@ -356,6 +352,16 @@ func (n *Node) takeOver() error {
 	if t == nil {
 		return nil
 	}
+	backup, err := n.archiveKafkaLog(t.log)
+	if err != nil {
+		return err
+	}
+	for _, what := range t.kept {
+		n.logger.Warn("preserving Kafka data that this version does not support", "data", what)
+	}
+	if t.rejoin {
+		return n.rejoin(t, backup)
+	}
 	img := t.log.Image
 	partitions := 0
 	for _, topic := range img.Topics().All() {
@@ -379,11 +385,7 @@ func (n *Node) takeOver() error {
 			n.plan.MetadataDir, err)
 	}
 	n.logger.Info("Kafka data directory taken over", "metadataDir", n.plan.MetadataDir,
-		"backup", quorum.KeptQuorumState,
-		"took", time.Since(started).Round(time.Millisecond).String())
-	for _, what := range t.kept {
-		n.logger.Warn("preserving Kafka data that this version does not support", "data", what)
-	}
+		"backup", backup, "took", time.Since(started).Round(time.Millisecond).String())
 	t.release()
 	return nil
 }

@@ -30,8 +30,8 @@ type Core struct {
 	board     *statusBoard
 	observers *observers
 
-	full         atomic.Bool // blocked on a full disk
-	kraftVersion int16
+	full         atomic.Bool  // blocked on a full disk
+	kraftVersion atomic.Int32 // in the latest snapshot
 
 	node        *node
 	machine     *machine
@@ -107,12 +107,8 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 		o.Logger); err != nil {
 		return nil, err
 	}
-	for _, rec := range c.snapshotter.head {
-		if version, ok := rec.(*metadata.KRaftVersion); ok {
-			c.kraftVersion = version.KRaftVersion
-		}
-	}
-	o.Controller.KRaftVersion = c.kraftVersion
+	c.readKRaftVersion()
+	o.Controller.KRaftVersion = int16(c.kraftVersion.Load())
 	bootstrap, err := ReadBootstrap(o.FS, o.Dir)
 	if err != nil {
 		return nil, err
@@ -423,7 +419,16 @@ func (c *Core) restored(at position) error {
 	if err := c.machine.load(c.o.FS, c.node.store.dir, at); err != nil {
 		return fmt.Errorf("snapshot from the leader: %w", err)
 	}
+	c.readKRaftVersion()
 	return nil
+}
+
+func (c *Core) readKRaftVersion() {
+	for _, rec := range c.snapshotter.head {
+		if version, ok := rec.(*metadata.KRaftVersion); ok {
+			c.kraftVersion.Store(int32(version.KRaftVersion))
+		}
+	}
 }
 
 // endpoints returns a copy of voters with this node's current endpoints.

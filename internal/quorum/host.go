@@ -222,9 +222,9 @@ func (h *Host) SetEndpoints(endpoints []metadata.VoterEndpoint) error {
 	})
 }
 
-// KRaftVersion is the finalized kraft.version: 1 where a directory that was taken over from Apache Kafka has its voters
-// in the log, else 0. It never changes.
-func (h *Host) KRaftVersion() int16 { return h.core.kraftVersion }
+// KRaftVersion is the finalized kraft.version: 1 if the log continues that of a dynamic quorum of Apache Kafka, else 0.
+// It is safe for concurrent use.
+func (h *Host) KRaftVersion() int16 { return int16(h.core.kraftVersion.Load()) }
 
 // Do runs fn on the event loop, appends its records starting at nextOffset, and returns its reply once they commit. If
 // there are no records, it waits for all earlier ones and for a majority to confirm leadership, so reads are never

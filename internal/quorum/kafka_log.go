@@ -75,6 +75,8 @@ func InspectKafka(fsys vfs.FS, metadataDir string, nodeID int32) (*KafkaLog, err
 		return nil, err
 	}
 	switch {
+	case k.writtenByKafka && k.EndOffset > 0:
+		// A Kafka node wrote the log, even if it followed a Stele leader.
 	case formatted && k.leader != kafkaLeader:
 		return nil, nil
 	case k.leader == steleLeader:
@@ -105,10 +107,17 @@ type kafkaReader struct {
 	since     uint64 // leaders up to this epoch are ignored
 	bootstrap bool
 	delta     *metadata.Delta
+	// writtenByKafka is set if quorum-state has the format of a dynamic quorum, which only Kafka writes.
+	writtenByKafka bool
 }
 
-// stele reports whether raft-state exists (formatted) and no other file has a newer epoch (own).
+// stele reports whether raft-state exists (formatted) and still describes the log (own). It does not if another file
+// has a newer epoch, or if Kafka has filled the log of a controller that Stele left empty.
 func (k *kafkaReader) stele() (own, formatted bool, err error) {
+	if text, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, quorumStateName)); err == nil {
+		q, err := metadata.ParseQuorumState(text)
+		k.writtenByKafka = err == nil && q.DataVersion > 0
+	}
 	data, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, stateFileName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, false, nil
@@ -121,7 +130,8 @@ func (k *kafkaReader) stele() (own, formatted bool, err error) {
 		return true, true, nil // Open reports the corruption
 	}
 	newest, err := k.newestEpoch()
-	if err != nil || uint64(newest) <= st.term {
+	filled := k.writtenByKafka && len(st.voters) == 0 && !st.reset
+	if err != nil || uint64(newest) <= st.term && !filled {
 		return true, true, err
 	}
 	k.since, k.QuorumEpoch = st.term, int32(st.term)
@@ -386,10 +396,15 @@ func (k *kafkaReader) registeredByKafka(nodeID int32) bool {
 	})
 }
 
+// HasOtherVoters reports whether the log's latest voter set has a node other than nodeID.
+func (k *KafkaLog) HasOtherVoters(nodeID int32) bool {
+	return slices.ContainsFunc(k.Voters, func(id int32) bool { return id != nodeID })
+}
+
 // Problems returns the reasons, if any, why self cannot take over the log as sole voter.
 func (k *KafkaLog) Problems(self Identity) []string {
 	var found []string
-	if len(k.Voters) > 0 && !slices.Equal(k.Voters, []int32{self.NodeID}) {
+	if k.HasOtherVoters(self.NodeID) {
 		found = append(found,
 			fmt.Sprintf("the quorum has the voters %s: only a quorum of this node (%d) alone is taken over",
 				idList(k.Voters), self.NodeID))

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -44,6 +46,23 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	st := initialState(self, []Voter{voter})
 	st.term, st.base, st.snapshot = uint64(k.QuorumEpoch), pos, pos
 	return writeState(fsys, k.Dir, &st)
+}
+
+// Rejoin discards a metadata log that Apache Kafka wrote as an observer or a removed voter, and leaves a controller
+// without a vote. It keeps the directory ID, to which replicas may be assigned. The caller must therefore have confirmed
+// that a majority of the voters has a log in which self is not a voter; leaderEpoch is the epoch of their leader.
+// Writing the state is the commit point.
+func Rejoin(fsys vfs.FS, metadataDir string, self Identity, leaderEpoch int32) error {
+	// Kafka would read the initial voters from the bootstrap checkpoint, and vote with an empty log.
+	err := fsys.Remove(filepath.Join(partitionDir(metadataDir), SnapshotID{}.file()))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	st := state{self: self, term: uint64(leaderEpoch), membership: &pb.ConfState{}}
+	if old, ok := storedState(fsys, metadataDir); ok && old.term >= st.term {
+		st.term, st.vote = old.term, old.vote
+	}
+	return replaceState(fsys, metadataDir, st)
 }
 
 // soleVoterHead returns the control records of a snapshot that starts a quorum of one voter.

@@ -26,6 +26,8 @@ type NodeStatus struct {
 	Node int32 `json:"node"`
 	// MetadataLagMs is the time since the broker's metadata was last known to be current.
 	MetadataLagMs int64 `json:"metadataLagMs"`
+	// KRaftVersion is the kraft.version in the control records of the metadata log, which is what Apache Kafka reads.
+	KRaftVersion int16 `json:"kraftVersion,omitempty"`
 	// Denied is set if the client lacks DESCRIBE on the cluster. The following fields are then unset.
 	Denied bool `json:"denied,omitempty"`
 	// HiddenTopics counts the topics that the client may not describe.

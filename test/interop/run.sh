@@ -12,6 +12,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 # Without a package argument go test shows the tables of a green run as well.
 (cd codec && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 5m "$@")
 (cd ../doctor && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 5m -run TestMonitoring "$@")
+# One of the migrations; `make migration` runs the others.
+(cd migration && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 15m -v -run TestCombinedPlaintext "$@")
 # -v prints the duration of each test; the filter drops progress lines and passed subtests.
 "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 45m -parallel 6 -v "$@" |
 	grep --line-buffered -aEv '^=== (RUN|PAUSE|CONT)|^ +--- PASS'

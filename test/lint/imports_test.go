@@ -79,6 +79,7 @@ var layers = []layer{
 	{"clientconfig", "config security/authn consumer", 0},
 	{"admin", "record config wire ledger metadata tier consumer security security/acl", 0},
 	{"doctor", "admin config wire", 0},
+	{"migrate", "admin config doctor ledger metadata", 0},
 	{"console/payload", "", 0},
 	{"console", "admin config console/payload doctor ledger record security wire", 0},
 	{"node", "*", 0},

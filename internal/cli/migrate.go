@@ -1,0 +1,250 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/migrate"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+func newMigrate(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "migrate",
+		Short: "Move a running cluster from Apache Kafka to Stele, or back",
+		Long: `Move a running cluster from Apache Kafka to Stele, or back, one node at a time on the same disks.
+Run check once. Then run status, take the step that it prints, and repeat until none remains.
+
+check and status change nothing and store nothing. They connect to the brokers and to the
+controller listeners. With ACLs they need DESCRIBE and DESCRIBE_CONFIGS on the cluster and on
+all topics.`,
+		Example: `  stele migrate check --bootstrap-server kafka-1:9092
+  stele migrate status --bootstrap-server kafka-1:9092,kafka-2:9092 --wait 10m`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newMigrateCheck(e), newMigrateStatus(e), newMigrateBackup(e))
+	return cmd
+}
+
+type migrateFlags struct {
+	migrate.Options
+	wait time.Duration
+}
+
+func (f *migrateFlags) register(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.StringVar((*string)(&f.To), "to", string(migrate.Stele), "the `software` to move to: stele or kafka")
+	flags.BoolVar(&f.AllowUnavailable, "allow-unavailable", false,
+		"accept that topics with too few replicas are unavailable while a broker restarts")
+	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "time limit of one pass over the cluster")
+	_ = cmd.RegisterFlagCompletionFunc("to",
+		cobra.FixedCompletions([]string{"stele", "kafka"}, cobra.ShellCompDirectiveNoFileComp))
+}
+
+func newMigrateCheck(e *env) *cobra.Command {
+	var f migrateFlags
+	cmd := &cobra.Command{
+		Use:   "check",
+		Short: "List what blocks a live migration, and all its steps",
+		Long: `List what blocks a live migration of this cluster, and all its steps. It checks versions, feature
+levels, the quorum, plug-ins and other settings, tiered topics, replication factors and health.
+It changes nothing. The exit status is 1 unless the first step can be taken now.`,
+		Example: `  stele migrate check --bootstrap-server kafka-1:9092
+  stele migrate check --to kafka --output json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return e.migrate(cmd, f, true) },
+	}
+	f.register(cmd)
+	return cmd
+}
+
+func newMigrateStatus(e *env) *cobra.Command {
+	var f migrateFlags
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show where a migration stands, its next step, and whether that is safe now",
+		Long: `Show what each node runs, the next step of the migration, and whether that step is safe now. It
+changes nothing. The exit status is 0 if the step is safe or the migration is complete. To turn
+back at any point, change --to. Name several bootstrap servers, so that one responds.`,
+		Example: `  stele migrate status --wait 10m
+  stele migrate status --to kafka --output json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return e.migrate(cmd, f, false) },
+	}
+	f.register(cmd)
+	cmd.Flags().DurationVar(&f.wait, "wait", 0,
+		"wait at most this long until all nodes run and the next step is safe")
+	return cmd
+}
+
+func newMigrateBackup(e *env) *cobra.Command {
+	var o serveOptions
+	cmd := &cobra.Command{
+		Use:   "backup FILE",
+		Short: "Archive this controller's metadata log",
+		Long: `Write this controller's meta.properties and metadata log to a new tar file. Run it on the node,
+while Kafka or Stele is running or not. The file includes credentials, so keep it private.`,
+		Example: "  stele migrate backup --config server.properties metadata-backup.tar",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.dirGiven = cmd.Flags().Changed("data-dir")
+			c, _, err := o.parse()
+			if err != nil {
+				return err
+			}
+			if err := node.BackupMetadata(vfs.OS(), c, args[0]); err != nil {
+				return err
+			}
+			if e.output == "json" {
+				return e.json(map[string]string{"backup": args[0]})
+			}
+			e.printLine("the metadata log is in %s; copy it to another host", args[0])
+			return nil
+		},
+	}
+	o.nodeFlags(cmd)
+	return cmd
+}
+
+// migratePassInterval is the pause between two passes of migrate status --wait.
+const migratePassInterval = 500 * time.Millisecond
+
+func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
+	if f.To != migrate.Stele && f.To != migrate.Kafka {
+		return usagef("--to %s: use stele or kafka", f.To)
+	}
+	if f.Timeout <= 0 || f.wait < 0 {
+		return usagef("--timeout must be positive, and --wait cannot be negative")
+	}
+	client, d, err := e.connect(cmd.Flags())
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	report, err := e.awaitMigration(cmd.Context(), f.wait, func() (migrate.Report, error) {
+		return migrate.Assess(cmd.Context(), client, e.controllerAccess(), f.Options)
+	})
+	if err != nil {
+		return d.Explain(err)
+	}
+	for _, step := range report.Steps {
+		for i, t := range step.Tasks {
+			if strings.HasPrefix(t.Command, "stele cluster ") {
+				step.Tasks[i].Command = e.withConnectionFlags(cmd, t.Command)
+			}
+		}
+	}
+	if err := e.showMigration(report, allSteps); err != nil {
+		return err
+	}
+	if len(report.Blockers) > 0 {
+		return fmt.Errorf("the migration to %s has %s", f.To.Name(), display.Plural(len(report.Blockers), "blocker"))
+	}
+	if pending := migrationPending(report); pending != nil {
+		return fmt.Errorf("do not continue yet: %w", pending)
+	}
+	return nil
+}
+
+// migrationPending returns why the operator must wait, or nil.
+func migrationPending(r migrate.Report) error {
+	if len(r.Waiting) > 0 {
+		return errors.New(display.OneLine(r.Waiting[0]))
+	}
+	return nil
+}
+
+// awaitMigration repeats assess until nothing is pending, a blocker appears or wait has passed.
+func (e *env) awaitMigration(
+	ctx context.Context, wait time.Duration, assess func() (migrate.Report, error),
+) (migrate.Report, error) {
+	deadline, shown := time.Now().Add(wait), time.Now()
+	for {
+		report, err := assess()
+		pending := err
+		if err == nil {
+			pending = migrationPending(report)
+		}
+		if pending == nil || len(report.Blockers) > 0 || !time.Now().Before(deadline) {
+			return report, err
+		}
+		if time.Since(shown) >= doctorProgressInterval {
+			shown = time.Now()
+			fmt.Fprintf(e.err, "waiting: %s\n", display.OneLine(pending.Error()))
+		}
+		select {
+		case <-ctx.Done():
+			return report, ctx.Err()
+		case <-time.After(migratePassInterval):
+		}
+	}
+}
+
+func (e *env) showMigration(r migrate.Report, allSteps bool) error {
+	nodes := table{header: []string{"NODE", "RUNS", "ROLES", "QUORUM"}}
+	for _, n := range r.Nodes {
+		var roles []string
+		vote := "-"
+		if n.Broker {
+			roles = append(roles, "broker")
+		}
+		if n.Controller != "" {
+			roles, vote = append(roles, "controller"), "no vote"
+		}
+		if n.Leader {
+			vote = "leader"
+		} else if n.Voter {
+			vote = "voter"
+		}
+		nodes.add(n.ID, n.Software, strings.Join(roles, ","), vote)
+	}
+	if err := e.show(r, nodes); err != nil {
+		return err
+	}
+	e.printLine("")
+	problems := func(label string, all []migrate.Problem) {
+		for _, p := range all {
+			e.printLine("%-8s  %s  [%s]", label, p.Summary, p.Check)
+			e.printLine("          -> %s", p.Advice)
+		}
+	}
+	if problems("BLOCKER", r.Blockers); allSteps {
+		problems("WARNING", r.Warnings)
+	}
+	for _, reason := range r.Waiting {
+		e.printLine("%-8s  %s", "WAIT", reason)
+	}
+	for i, step := range r.Steps {
+		label := fmt.Sprint("step ", i+1)
+		if !allSteps {
+			label = "next"
+		}
+		for _, t := range step.Tasks {
+			e.printLine("%-8s  %s", label, t.Summary)
+			e.printLine("          $ %s", t.Command)
+			label = "then"
+		}
+		if step.Risk != "" {
+			e.printLine("%-8s  %s", "risk", step.Risk)
+		}
+		if !allSteps {
+			break
+		}
+	}
+	switch {
+	case !r.Safe:
+	case len(r.Steps) == 0:
+		e.printLine("the migration is complete: all nodes run %s and are in sync", r.To.Name())
+	default:
+		e.printLine("%s left; the next one is safe now", display.Plural(len(r.Steps), "step"))
+	}
+	return nil
+}

@@ -1,0 +1,193 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// checkVoters decides how a controller continues from Kafka's metadata log. The only voter adopts the log. Any other
+// node discards it and waits to be added, provided that the running quorum confirms that it is not a voter.
+func (n *Node) checkVoters(ctx context.Context, t *takeover) error {
+	static, err := n.staticVoters()
+	if err != nil {
+		return err
+	}
+	if t.log.HasOtherVoters(n.id) {
+		t.rejoin = true
+		if t.leaderEpoch, err = n.confirmNotVoter(ctx, t.log); err != nil {
+			t.problem("%v", err)
+		}
+		return nil
+	}
+	if len(static) > 1 && t.log.KRaftVersion == 0 {
+		t.problem("controller.quorum.voters names %d voters, but only a single voter is taken over", len(static))
+	}
+	t.problems = append(t.problems, t.log.Problems(t.self)...)
+	return nil
+}
+
+const (
+	// confirmTimeout is how long a starting node looks for the quorum's leader. It covers an election.
+	confirmTimeout  = 15 * time.Second
+	confirmInterval = 100 * time.Millisecond
+)
+
+var errStillVoter = errors.New("this node is still a voter")
+
+// confirmNotVoter returns the leader's epoch once a majority of the voters has a log in which this node is not a voter.
+// The local log cannot prove that: it may lack the removal, or end in one that was never committed.
+func (n *Node) confirmNotVoter(ctx context.Context, local *quorum.KafkaLog) (leaderEpoch int32, err error) {
+	const advice = "Stele and Kafka cannot vote together; start Kafka here again, and follow `stele migrate status`"
+	if local.KRaftVersion == 0 && slices.Contains(local.Voters, n.id) {
+		return 0, fmt.Errorf("%w of a static quorum (voters %v): %s", errStillVoter, local.Voters, advice)
+	}
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	addresses := n.quorumAddresses(local)
+	var first *admin.Quorum // the earliest view of the current leader
+	err = errors.New("no controller is configured")
+	for i := 0; len(addresses) > 0; i++ {
+		addr := addresses[i%len(addresses)]
+		switch q, failure := n.describeQuorumAt(ctx, addr); {
+		case ctx.Err() != nil:
+		case failure != nil:
+			err = fmt.Errorf("%s: %w", addr, failure)
+		case q.LeaderEpoch < local.Epoch:
+			err = fmt.Errorf("%s leads epoch %d, but this node has seen epoch %d", addr, q.LeaderEpoch, local.Epoch)
+		case slices.ContainsFunc(q.CurrentVoters, func(v replicaState) bool { return v.ReplicaID == n.id }):
+			return 0, fmt.Errorf("%w of the quorum that node %d leads: %s", errStillVoter, q.LeaderID, advice)
+		default:
+			if first == nil || first.LeaderEpoch != q.LeaderEpoch {
+				first = q
+			}
+			if majorityHas(q, first) {
+				return q.LeaderEpoch, nil
+			}
+			err = errors.New("a majority of the voters is behind the leader")
+		}
+		select {
+		case <-ctx.Done():
+			addresses = nil
+		case <-time.After(confirmInterval):
+		}
+	}
+	return 0, fmt.Errorf("the metadata log has the voters %v, and no active controller confirms that this node was "+
+		"removed (%w): start the other voters, and follow `stele migrate status`", local.Voters, err)
+}
+
+type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
+
+// majorityHas reports whether a majority of the voters in now has all that the same leader had in an earlier view.
+func majorityHas(now, earlier *admin.Quorum) bool {
+	end, count := earlier.HighWatermark, 0
+	for _, v := range earlier.CurrentVoters {
+		end = max(end, v.LogEndOffset)
+	}
+	for _, v := range now.CurrentVoters {
+		if v.LogEndOffset >= end {
+			count++
+		}
+	}
+	return end > 0 && count > len(now.CurrentVoters)/2
+}
+
+// quorumAddresses returns the controllers in the settings and in the log's voter set.
+func (n *Node) quorumAddresses(local *quorum.KafkaLog) []string {
+	addresses, _ := n.config.QuorumBootstrapServers() // validated by Parse
+	add := func(host string, port uint16) {
+		if addr := net.JoinHostPort(host, strconv.Itoa(int(port))); !slices.Contains(addresses, addr) {
+			addresses = append(addresses, addr)
+		}
+	}
+	static, _ := n.config.QuorumVoters() // validated by Parse
+	for _, v := range static {
+		add(v.Host, v.Port)
+	}
+	for _, v := range local.VoterSet {
+		for _, e := range v.Endpoints {
+			if slices.Index(n.config.List("controller.listener.names"), e.Name) == 0 {
+				add(e.Host, e.Port)
+			}
+		}
+	}
+	return addresses
+}
+
+// controllerAt sends requests to another controller with this node's credentials.
+type controllerAt struct {
+	node *Node
+	addr string
+}
+
+func (c controllerAt) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	return c.node.requestController(ctx, c.addr, req)
+}
+
+// describeQuorumAt returns the quorum if the controller at addr is the leader of this node's cluster.
+func (n *Node) describeQuorumAt(ctx context.Context, addr string) (*admin.Quorum, error) {
+	// DescribeQuorum has no cluster ID, but Fetch checks it before anything else.
+	fetch := kmsg.NewPtrFetchRequest()
+	fetch.ClusterID = &n.plan.ClusterID
+	resp, err := fetch.RequestWith(ctx, controllerAt{n, addr})
+	if err != nil {
+		return nil, err
+	}
+	if err := kerr.ErrorForCode(resp.ErrorCode); !errors.Is(err, kerr.InvalidRequest) && err != nil {
+		return nil, err
+	}
+	return admin.RequestQuorum(ctx, controllerAt{n, addr})
+}
+
+// archiveKafkaLog saves Kafka's metadata log before a takeover changes it, and returns the archive's path. It keeps an
+// existing archive of the same log, which an interrupted takeover made of the unchanged files.
+func (n *Node) archiveKafkaLog(k *quorum.KafkaLog) (string, error) {
+	name := filepath.Join(n.plan.MetadataDir, fmt.Sprintf("metadata-backup-kafka-%d-%d.tar", k.Epoch, k.EndOffset))
+	if _, err := n.fs.Stat(name); err == nil {
+		return name, nil
+	}
+	if err := archiveMetadata(n.fs, n.plan.MetadataDir, name); err != nil {
+		return "", fmt.Errorf("writing the backup %s (nothing was changed): %w", name, err)
+	}
+	return name, nil
+}
+
+// rejoin replaces the archived log of a former Kafka voter with an empty one, and releases the locks.
+func (n *Node) rejoin(t *takeover, backup string) error {
+	if err := quorum.Rejoin(n.fs, n.plan.MetadataDir, t.self, t.leaderEpoch); err != nil {
+		return fmt.Errorf("emptying the metadata log in %s: %w; start the node again", n.plan.MetadataDir, err)
+	}
+	n.logger.Info("this node is not a voter; archived Kafka's metadata log and starting without a vote",
+		"metadataDir", n.plan.MetadataDir, "endOffset", t.log.EndOffset, "epoch", t.log.Epoch, "backup", backup)
+	t.release()
+	return nil
+}
+
+// BackupMetadata writes a tar file with the meta.properties and the metadata log of the controller that c configures.
+// Kafka or Stele may be running: the log only grows, and the readers of a restored copy skip a torn last batch. The
+// archive includes credentials.
+func BackupMetadata(fsys vfs.FS, c *config.Broker, name string) error {
+	if !c.HasRole("controller") {
+		return errors.New("this node does not have the controller role: run the command on a voter")
+	}
+	if _, err := fsys.Stat(name); err == nil {
+		return fmt.Errorf("%s exists already: choose another name", name)
+	}
+	if err := archiveMetadata(fsys, c.MetadataDir(), name); err != nil {
+		return fmt.Errorf("backing up %s: %w", c.MetadataDir(), err)
+	}
+	return nil
+}

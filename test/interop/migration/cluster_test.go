@@ -1,0 +1,178 @@
+//go:build interop
+
+package migration
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/test/harness"
+)
+
+const (
+	stepTimeout  = 3 * time.Minute
+	pollInterval = 250 * time.Millisecond
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// node is a directory with server.properties, data/ and server.log, and the process that runs on it.
+type node struct {
+	id                 int
+	dir                string
+	broker, controller string // addresses; "" without that role
+	process            *harness.Process
+}
+
+func (n *node) path(name string) string { return filepath.Join(n.dir, name) }
+
+type cluster struct {
+	*testing.T
+	dir   string // kept after a failure
+	nodes []*node
+	flags []string // for the commands that connect to the cluster
+}
+
+// newCluster allocates one node for each value of process.roles.
+func newCluster(t *testing.T, roles ...string) *cluster {
+	harness.MustBinary(t) // the build must not count against the timeout of a step
+	dir, err := os.MkdirTemp("", "stele-migration-")
+	must(t, err)
+	c := &cluster{T: t, dir: dir}
+	for i, role := range roles {
+		n := &node{id: i + 1, dir: filepath.Join(dir, fmt.Sprint(i+1))}
+		must(t, os.Mkdir(n.dir, 0o755))
+		if strings.Contains(role, "broker") {
+			n.broker = harness.FreeAddr(t)
+		}
+		if strings.Contains(role, "controller") {
+			n.controller = harness.FreeAddr(t)
+		}
+		c.nodes = append(c.nodes, n)
+	}
+	c.flags = []string{"--bootstrap-server", strings.Join(c.brokers(), ",")}
+	t.Cleanup(func() {
+		for _, n := range c.nodes {
+			n.process.Kill()
+		}
+		if t.Failed() {
+			t.Log("the nodes' directories and logs are in", dir)
+		} else {
+			must(t, os.RemoveAll(dir))
+		}
+	})
+	return c
+}
+
+func (c *cluster) brokers() (addresses []string) {
+	for _, n := range c.nodes {
+		if n.broker != "" {
+			addresses = append(addresses, n.broker)
+		}
+	}
+	return addresses
+}
+
+// controllers joins the controllers, each formatted by entry.
+func (c *cluster) controllers(entry func(*node) string) string {
+	var all []string
+	for _, n := range c.nodes {
+		if n.controller != "" {
+			all = append(all, entry(n))
+		}
+	}
+	return strings.Join(all, ",")
+}
+
+func (c *cluster) staticQuorum() string {
+	return "controller.quorum.voters=" +
+		c.controllers(func(n *node) string { return fmt.Sprint(n.id, "@", n.controller) })
+}
+
+func (c *cluster) dynamicQuorum() string {
+	return "controller.quorum.bootstrap.servers=" + c.controllers(func(n *node) string { return n.controller })
+}
+
+// configure writes each node's server.properties, with brokers on the named listener.
+func (c *cluster) configure(listener string, settings ...string) {
+	for _, n := range c.nodes {
+		var roles, listeners []string
+		if n.broker != "" {
+			roles, listeners = append(roles, "broker"), append(listeners, listener+"://"+n.broker)
+		}
+		if n.controller != "" {
+			roles, listeners = append(roles, "controller"), append(listeners, "CONTROLLER://"+n.controller)
+		}
+		lines := append([]string{
+			fmt.Sprint("node.id=", n.id), "log.dirs=" + n.path("data"), "process.roles=" + strings.Join(roles, ","),
+			"listeners=" + strings.Join(listeners, ","), "controller.listener.names=CONTROLLER",
+			"min.insync.replicas=2", "offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3",
+			"group.initial.rebalance.delay.ms=0", "initial.broker.registration.timeout.ms=180000",
+		}, settings...)
+		must(c.T, os.WriteFile(n.path("server.properties"), []byte(strings.Join(lines, "\n")+"\n"), 0o600))
+	}
+}
+
+// start runs a server in the node's directory, without waiting for it.
+func (c *cluster) start(n *node, program string, args ...string) {
+	cmd := exec.Command(program, args...)
+	cmd.Dir, cmd.Env = n.dir, append(os.Environ(), "STELE_HTTP_LISTEN=127.0.0.1:0")
+	var err error
+	n.process, err = harness.StartProcess(cmd, n.path("server.log"))
+	must(c.T, err)
+}
+
+// stop shuts a node down cleanly.
+func (c *cluster) stop(n *node) {
+	const jvmAfterSIGTERM = 143
+	var exit *exec.ExitError
+	if err := n.process.Stop(stepTimeout); !errors.As(err, &exit) || exit.ExitCode() != jvmAfterSIGTERM {
+		must(c.T, err)
+	}
+}
+
+// stele runs the current build in dir, and returns its standard output. The error has its standard error.
+func (c *cluster) stele(dir string, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(c.Context(), harness.MustBinary(c.T), args...)
+	var stderr strings.Builder
+	cmd.Dir, cmd.Stderr = dir, &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("stele %s: %w\n%s", strings.Join(args, " "), err, &stderr)
+	}
+	return out, err
+}
+
+// admin runs a command against the cluster.
+func (c *cluster) admin(args ...string) ([]byte, error) {
+	return c.stele(c.dir, append(args, c.flags...)...)
+}
+
+// await repeats a command against the cluster until it succeeds. It fails as soon as a node exits.
+func (c *cluster) await(args ...string) (out []byte) {
+	c.Helper()
+	harness.Eventually(c.T, stepTimeout, pollInterval, func() (err error) {
+		for _, n := range c.nodes {
+			select {
+			case <-n.process.Done:
+				log, _ := os.ReadFile(n.path("server.log"))
+				c.Fatalf("node %d exited:\n%s", n.id, log[max(0, len(log)-4000):])
+			default:
+			}
+		}
+		out, err = c.admin(args...)
+		return err
+	})
+	return out
+}

@@ -1,0 +1,3 @@
+// Package migration tests the replacement of every node of a cluster under load: from Apache Kafka to Stele and back,
+// and from an old build of Stele to the current one. The tests need the build tag interop; see `make migration`.
+package migration
