@@ -71,6 +71,7 @@ type loader struct {
 	recoverFrom int
 	// rebuildEpochs is set if the leader epoch checkpoint is missing or corrupt.
 	rebuildEpochs bool
+	checkpoint    epoch.Cache // as it was read; the scan changes the log's copy
 	producersDone bool
 	created       bool  // the log had no segment
 	dropped       int64 // bytes
@@ -272,7 +273,9 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 		return false, err
 	}
 	if indexErr == nil {
-		if ok, err = d.findEnd(i); err != nil || !ok && next < 0 {
+		// A clean shutdown flushes the whole log, so another end offset is a sign of a damaged header.
+		ok, err = d.findEnd(i)
+		if err != nil || next < 0 && (!ok || l.o.RecoveryPoint > 0 && st.end != l.o.RecoveryPoint) {
 			return false, err
 		}
 		if !ok {

@@ -33,27 +33,31 @@ func IsDamagedFlushed(err error) bool {
 // has just read b from segment i; next and lastEpoch are those after the batch before it.
 func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, next int64, lastEpoch int32) (bool, error) {
 	l := d.l
-	_, differs := epochDiffers(l.epochs, l.o.LogStart, b)
-	// The checkpoint is certain to cover only flushed batches, and epochs may restart at the log start offset.
-	differs = differs && !d.rebuildEpochs && next < l.o.RecoveryPoint && (next > l.o.LogStart || next == 0)
+	_, differs := epochDiffers(d.checkpoint, l.o.LogStart, b)
+	differs = differs && next < l.o.RecoveryPoint // the checkpoint is certain to cover only flushed batches
 	if !differs && b.BaseOffset() == next {
 		return false, nil
 	}
 	following, err := batches.peek()
-	end := int64(-1)
-	if i+1 == len(d.segs) {
-		end = l.o.RecoveryPoint
+	flushed := int64(-1)
+	if i+1 == len(d.segs) && l.o.LogStart < l.o.RecoveryPoint {
+		flushed = l.o.RecoveryPoint
 	}
-	return jumps(b, following, next, end) || differs && epochStandsAlone(b, following, lastEpoch), err
+	return jumps(b, following, next, flushed) || differs && epochStandsAlone(b, following, lastEpoch), err
 }
 
-// jumps reports whether b begins after a gap only because its base offset is damaged: if b began at next, it would end
-// where the following header begins or, if that is nil, at end.
-func jumps(b, following record.Batch, next, end int64) bool {
-	if following != nil {
-		end = following.BaseOffset()
+// jumps reports whether the gap between next and b is due to a damaged base offset rather than to compaction. That shows
+// if b overlaps the following header, which may be nil, or if no batch ends at flushed. flushed is the recovery point in
+// the active segment, where it is the end of a batch, and otherwise -1.
+func jumps(b, following record.Batch, next, flushed int64) bool {
+	if b.BaseOffset() <= next {
+		return false
 	}
-	return b.BaseOffset() > next && end == next+int64(b.LastOffsetDelta())+1
+	if following == nil {
+		return next < flushed && b.NextOffset() != flushed
+	}
+	return next < flushed && flushed < b.NextOffset() ||
+		next+int64(b.LastOffsetDelta()) < following.BaseOffset() && following.BaseOffset() < b.NextOffset()
 }
 
 // epochStandsAlone reports whether neither neighbour of b has its leader epoch. If the epoch checkpoint disagrees with

@@ -16,7 +16,7 @@ func (d *loader) readEpochs(haveData bool) error {
 	var bad *epoch.CorruptError
 	switch {
 	case err == nil && c.Len() > 0:
-		l.epochs = c
+		l.epochs, d.checkpoint = c, c
 		return nil
 	case err == nil || isNotExist(err):
 		d.rebuildEpochs, l.epochsStale = haveData, haveData // a new log has no checkpoint yet
@@ -62,6 +62,13 @@ func (d *loader) coverEpochs() error {
 	first := max(b.BaseOffset(), l.loadStart)
 	if e, ok := l.epochs.ForOffset(first); b.PartitionLeaderEpoch() < 0 || ok && e == b.PartitionLeaderEpoch() {
 		return nil
+	}
+	// If the epochs decrease after the batch, its header is damaged, which is for the scrub to repair.
+	e := b.PartitionLeaderEpoch()
+	if following, err := r.header(pos + int64(b.Length())); err == nil && following.PartitionLeaderEpoch() < e {
+		if _, covered := l.epochs.ForOffset(first); covered {
+			return nil
+		}
 	}
 	l.event(Event{
 		Kind: EventRebuilt, From: first, To: l.leo, Cause: epoch.CheckpointName + ": does not cover the first batch",

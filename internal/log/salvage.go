@@ -249,7 +249,7 @@ func (s *salvage) checkOrder(b record.Batch, batches *batchScanner, limit int64)
 		return err
 	}
 	end := int64(-1)
-	if b.BaseOffset() >= s.bases[len(s.bases)-1] {
+	if b.BaseOffset() >= s.bases[len(s.bases)-1] && s.logStart < s.flushed {
 		end = s.flushed
 	}
 	_, differs := epochDiffers(s.epochs, s.logStart, b)
