@@ -117,6 +117,9 @@ func (r *Receiver) Subscribe(c Client) (Subscription, error) {
 	return s, nil
 }
 
+// maxDecodeWait is how long a push waits while those of other clients are decompressed.
+const maxDecodeWait = 250 * time.Millisecond
+
 // A Push is the content of a PushTelemetry request.
 type Push struct {
 	Subscription int32
@@ -136,7 +139,11 @@ func (r *Receiver) Push(c Client, p Push) error {
 	if len(p.Metrics) == 0 || len(s.Metrics) == 0 || !r.opts.Exporter.accepts(c.Address) {
 		return nil
 	}
-	r.decoding <- struct{}{}
+	select {
+	case r.decoding <- struct{}{}:
+	case <-time.After(maxDecodeWait):
+		return nil // dropped, because the connection also carries the client's records
+	}
 	defer func() { <-r.decoding }()
 	limit := min(expansion*int64(r.opts.MaxBytes), queueBytes/2)
 	data, err := record.Decompress(p.Codec, p.Metrics, limit)

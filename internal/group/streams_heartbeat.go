@@ -53,9 +53,6 @@ func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *
 	for _, tag := range req.ClientTags {
 		texts = append(texts, tag.Key, tag.Value)
 	}
-	if req.UserEndpoint != nil {
-		texts = append(texts, req.UserEndpoint.Host)
-	}
 	switch {
 	case req.MemberID == "":
 		return bad("MemberId can't be empty.")
@@ -77,7 +74,7 @@ func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *
 		return bad(fmt.Sprintf("MemberEpoch is less than %d.", staticLeaveEpoch))
 	case joins != (topology != nil):
 		return bad("Topology must be provided when (re-)joining, and only then.")
-	case len(req.ClientTags) > maxClientTags || slices.ContainsFunc(texts, tooLongForKafka):
+	case len(req.ClientTags) > maxClientTags || slices.ContainsFunc(texts, tooLongForKafka) || hasLongName(req):
 		return bad(fmt.Sprintf("A string is too long, or there are more than %d client tags.", maxClientTags))
 	case reportedTasks(req) > 4*maxTopologyTasks:
 		return bad("The request lists more tasks than a topology can have.")
@@ -85,6 +82,17 @@ func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *
 		return topology.validate()
 	}
 	return nil
+}
+
+// maxNameBytes bounds subtopology ids, which are hashed for every task, and host names, which every member receives.
+const maxNameBytes = 255
+
+func hasLongName(req *kmsg.StreamsGroupHeartbeatRequest) bool {
+	return req.UserEndpoint != nil && len(req.UserEndpoint.Host) > maxNameBytes ||
+		slices.ContainsFunc(slices.Concat(req.ActiveTasks, req.StandbyTasks, req.WarmupTasks),
+			func(t kmsg.TaskIDs) bool { return len(t.SubtopologyID) > maxNameBytes }) ||
+		slices.ContainsFunc(slices.Concat(req.TaskOffsets, req.TaskEndOffsets),
+			func(o kmsg.TaskOffset) bool { return len(o.SubtopologyID) > maxNameBytes })
 }
 
 func reportedTasks(req *kmsg.StreamsGroupHeartbeatRequest) int {
@@ -282,18 +290,27 @@ func (b *streamsHeartbeat) admit() error {
 	if stored, _ := b.g.topology.Get(struct{}{}); stored != b.topology {
 		growth += topologyBytes(struct{}{}, b.topology)
 	}
-	if value := b.g.groupValue(); b.layout.problem == nil && (!b.g.hasMembers() || value.MetadataHash != b.layout.hash) {
-		tasks := -len(b.g.holders)
-		for _, n := range b.layout.tasks {
-			tasks += int(n)
-		}
-		growth += int64(max(tasks, 0)) * heldTaskSize
+	if !b.g.hasMembers() {
+		growth += b.taskGrowth(0)
 	}
 	if b.known == nil && len(b.g.members.Newest()) >= b.s.config.StreamsMaxSize ||
 		!b.s.held.Admits(b.client.name(), growth) {
 		return ErrGroupMaxSizeReached
 	}
 	return nil
+}
+
+// taskGrowth returns the bytes by which an assignment with that many standbys per task may grow the group.
+func (b *streamsHeartbeat) taskGrowth(standbys int) int64 {
+	if b.layout.problem != nil {
+		return 0
+	}
+	tasks := 0
+	for _, n := range b.layout.tasks {
+		tasks += int(n)
+	}
+	copies := 1 + min(standbys, len(b.g.members.Newest()))
+	return int64(max(tasks*copies-len(b.g.holders), 0)) * heldTaskSize
 }
 
 // leave removes the member. A static member that leaves temporarily keeps its tasks until its session expires.
@@ -344,6 +361,9 @@ func (b *streamsHeartbeat) run() {
 	tasks := valueOr(g.targets, b.knownID, StreamsAssignment{})
 	if wait := b.assignmentDelay(epoch, target, settings); wait > 0 {
 		interval = min(interval, wait)
+	} else if epoch > target.Epoch && !b.s.held.Admits(b.client.name(), b.taskGrowth(settings.Standbys)) {
+		// An error would end a running application, which can keep its old assignment instead.
+		b.status(statusAssignmentDelayed, "The coordinator has no memory for these tasks; raise group.coordinator.max.bytes.")
 	} else if epoch > target.Epoch {
 		target.Epoch, tasks = epoch, b.assign(epoch, settings)
 	}

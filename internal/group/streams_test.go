@@ -231,14 +231,19 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 	fed[77].SourceTopics = []string{"in"}
 	index := many(1, reader)
 	index[0].CopartitionGroups = []kmsg.StreamsGroupHeartbeatRequestTopologySubtopologyCopartitionGroup{{SourceTopics: []int16{1}}}
-	wide := []requestSubtopology{{RepartitionSourceTopics: slices.Repeat(
-		[]kmsg.TopicInfo{{Topic: strings.Repeat("r", 249), NumPartitions: 1000}}, 400)}}
+	wide := make([]requestSubtopology, 1)
+	for i := range 400 {
+		wide[0].RepartitionSourceTopics = append(wide[0].RepartitionSourceTopics,
+			kmsg.TopicInfo{Topic: fmt.Sprintf("%0249d", i), NumPartitions: 1000})
+	}
 	for want, topology := range map[string][]requestSubtopology{
 		"Split the application":       many(100_000, reader),
 		"has 100000 tasks":            many(20_000, reader),
 		"cannot be derived":           many(5000, ring),
 		"Internal topics are missing": fed,
 		"names of all input":          wide,
+		"reads a topic twice":         {{SourceTopics: []string{"in", "in"}}},
+		"is too long":                 {{SubtopologyID: strings.Repeat("s", 256), SourceTopics: []string{"in"}}},
 		"out of range":                index,
 		"Two subtopologies":           {reader(0), reader(0)},
 		"has 2147483647 tasks":        {{RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "r", NumPartitions: math.MaxInt32}}}},
@@ -258,6 +263,26 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 	r, threads := streamsRig(Config{Memory: &shard.Memory{Max: 1 << 20}}, 1, func() bool { return false })
 	if threads[0].heartbeat(r, many(1500, reader)); !errors.Is(threads[0].reply.Err, ErrGroupMaxSizeReached) || len(r.log) > 0 {
 		t.Errorf("tasks beyond the memory limit: got %v and %d records", threads[0].reply.Err, len(r.log))
+	}
+}
+
+// Many groups can join while the memory is free, because tasks are assigned only after the initial delay.
+func TestStreamsTasksWaitForMemory(t *testing.T) {
+	t.Parallel()
+	memory := &shard.Memory{Max: 1 << 20}
+	r, threads := streamsRig(Config{Memory: memory}, 1, func() bool { return false })
+	topology := []requestSubtopology{{SourceTopics: []string{"in"}}}
+	r.s.config.StreamsSettings = func(*metadata.Image, string) StreamsSettings {
+		return StreamsSettings{ConsumerSettings: defaultConsumerSettings, InitialDelay: time.Second}
+	}
+	threads[0].heartbeat(r, topology)
+	r.now, memory.Max = r.now.Add(time.Second), memory.Bytes()
+	if threads[0].heartbeat(r, topology); len(threads[0].running) > 0 || threads[0].reply.Err != nil {
+		t.Fatalf("without memory: %d tasks, %v", len(threads[0].running), threads[0].reply.Err)
+	}
+	memory.Max = 1 << 20
+	if threads[0].heartbeat(r, topology); len(threads[0].running) == 0 {
+		t.Errorf("with memory: %+v", threads[0].reply)
 	}
 }
 

@@ -141,6 +141,8 @@ func (s *Subtopology) validate() error {
 		return &InvalidRequestError{Reason: "Regular expressions for source topics are not supported yet."}
 	case len(s.Sources)+len(s.RepartitionSources) == 0:
 		return invalidTopology("Subtopology %.255q has no source topics.", s.ID)
+	case len(slices.Compact(slices.Sorted(slices.Values(s.inputs())))) < len(s.Sources)+len(s.RepartitionSources):
+		return invalidTopology("Subtopology %.255q reads a topic twice.", s.ID)
 	}
 	for _, t := range s.Changelogs {
 		if t.Partitions != 0 {
@@ -148,7 +150,7 @@ func (s *Subtopology) validate() error {
 				t.Name, t.Partitions)
 		}
 	}
-	texts := []string{s.ID}
+	var texts []string
 	for _, t := range slices.Concat(s.Changelogs, s.RepartitionSources) {
 		if t.Partitions < 0 {
 			return invalidTopology("Repartition topic %s has a negative partition count.", t.Name)
@@ -157,7 +159,7 @@ func (s *Subtopology) validate() error {
 			texts = append(texts, c.Key, c.Value)
 		}
 	}
-	if slices.ContainsFunc(texts, tooLongForKafka) {
+	if len(s.ID) > maxNameBytes || slices.ContainsFunc(texts, tooLongForKafka) {
 		return invalidTopology("Subtopology %.255q has an id or a topic setting that is too long.", s.ID)
 	}
 	outside := func(indexes []int16, n int) bool {

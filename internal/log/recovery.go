@@ -273,9 +273,10 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 		return false, err
 	}
 	if indexErr == nil {
-		// A clean shutdown flushes the whole log, so another end offset is a sign of a damaged header.
-		ok, err = d.findEnd(i)
-		if err != nil || next < 0 && (!ok || l.o.RecoveryPoint > 0 && st.end != l.o.RecoveryPoint) {
+		if ok, err = d.findEnd(i); ok && next < 0 {
+			ok, err = d.confirmEnd(i)
+		}
+		if err != nil || !ok && next < 0 {
 			return false, err
 		}
 		if !ok {

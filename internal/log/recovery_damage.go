@@ -29,6 +29,29 @@ func IsDamagedFlushed(err error) bool {
 	return ok
 }
 
+// confirmEnd reports whether the end offset that findEnd read from the headers of the active segment i can be trusted. A
+// clean shutdown flushes the whole log, so the batches are checked only if it differs from the recovery point.
+func (d *loader) confirmEnd(i int) (bool, error) {
+	seg, st := d.segs[i], &d.states[i]
+	if point := d.l.o.RecoveryPoint; point <= 0 || point == st.end {
+		return true, nil
+	}
+	batches, next := &batchScanner{file: seg.file, end: st.size}, seg.base
+	if n := len(st.offsets.Entries); n > 1 { // from the last entry but one, so that the last batch has a predecessor
+		batches.pos, next = int64(st.offsets.Entries[n-2].Position), -1
+	}
+	for {
+		b, err := batches.next()
+		if err == io.EOF || errors.Is(err, errTorn) {
+			return err == io.EOF, nil
+		}
+		if err != nil || next >= 0 && b.BaseOffset() != next {
+			return false, err
+		}
+		next = b.NextOffset()
+	}
+}
+
 // headerDamaged reports whether the base offset or leader epoch of b, which its CRC does not cover, is damaged. batches
 // has just read b from segment i; next and lastEpoch are those after the batch before it.
 func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, next int64, lastEpoch int32) (bool, error) {
