@@ -119,10 +119,31 @@ func (c *cluster) startKafkaCluster(formatArgs func(*node) []string) {
 	}
 	formatting.Wait()
 	must(c.T, errors.Join(errs...))
+	// Kafka brokers that see the first elections of a dynamic quorum sometimes fail to reach its leader afterwards.
 	for _, n := range c.nodes {
-		c.startKafka(n)
+		if n.controller != "" {
+			c.startKafka(n)
+		}
+	}
+	for _, n := range c.nodes {
+		if n.controller == "" {
+			c.awaitKafkaControllers()
+			c.startKafka(n)
+		}
 	}
 	c.await("doctor", "--in-sync", "--wait", "5s", "--timeout", "10s", "--brokers", "3")
+}
+
+func (c *cluster) awaitKafkaControllers() {
+	harness.Eventually(c.T, stepTimeout, pollInterval, func() error {
+		for _, n := range c.nodes {
+			log, _ := os.ReadFile(n.path("server.log"))
+			if n.controller != "" && !strings.Contains(string(log), "Kafka Server started") {
+				return fmt.Errorf("controller %d has not started", n.id)
+			}
+		}
+		return nil
+	})
 }
 
 func (c *cluster) startKafka(n *node) {
