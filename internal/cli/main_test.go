@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/telemetry/profiles"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -80,7 +81,7 @@ func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler), node.Options{})
+	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler), node.Options{Profiles: profiles.Handler()})
 	if err != nil {
 		return nil, err
 	}

@@ -42,6 +42,8 @@ type migrateFlags struct {
 func (f *migrateFlags) register(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar((*string)(&f.To), "to", string(migrate.Stele), "the `software` to move to: stele or kafka")
+	flags.Int32SliceVar(&f.Decommissioned, "decommissioned", nil,
+		"ids of controllers that are still registered but will not return")
 	flags.BoolVar(&f.AllowUnavailable, "allow-unavailable", false,
 		"accept that topics with too few replicas are unavailable while a broker restarts")
 	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "time limit of one pass over the cluster")

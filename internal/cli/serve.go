@@ -110,7 +110,6 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	for _, w := range warnings {
 		logger.Warn("configuration warning", "source", w.Source, "name", w.Name, "cause", w.Message)
 	}
-	logger.Info("starting", "version", version(), "memoryLimit", memoryLimit())
 	memoryCtx, stopMemory := context.WithCancel(ctx)
 	var memory sync.WaitGroup
 	memory.Go(func() { manageMemory(memoryCtx) })

@@ -260,6 +260,7 @@ type softStreams struct {
 	members    map[string]*softStreamsMember
 	layout     *layout
 	delayUntil time.Time // end of the initial rebalance delay
+	admitted   int       // tasks of the last assignment, which can be reassigned even if memory is short
 	shutdownBy string    // the member that has asked all others to shut down
 }
 

@@ -300,17 +300,20 @@ func (b *streamsHeartbeat) admit() error {
 	return nil
 }
 
-// taskGrowth returns the bytes by which an assignment with that many standbys per task may grow the group.
-func (b *streamsHeartbeat) taskGrowth(standbys int) int64 {
-	if b.layout.problem != nil {
+// taskGrowth returns the bytes for the topology's tasks beyond those that are held or were admitted before. Standbys are
+// charged only when they are assigned; group.streams.max.standby.replicas bounds them.
+func (b *streamsHeartbeat) taskGrowth(admitted int) int64 {
+	return int64(max(b.layout.taskCount()-max(admitted, len(b.g.holders)), 0)) * heldTaskSize
+}
+
+func (l *layout) taskCount() (count int) {
+	if l.problem != nil {
 		return 0
 	}
-	tasks := 0
-	for _, n := range b.layout.tasks {
-		tasks += int(n)
+	for _, n := range l.tasks {
+		count += int(n)
 	}
-	copies := 1 + min(standbys, len(b.g.members.Newest()))
-	return int64(max(tasks*copies-len(b.g.holders), 0)) * heldTaskSize
+	return count
 }
 
 // leave removes the member. A static member that leaves temporarily keeps its tasks until its session expires.
@@ -361,11 +364,11 @@ func (b *streamsHeartbeat) run() {
 	tasks := valueOr(g.targets, b.knownID, StreamsAssignment{})
 	if wait := b.assignmentDelay(epoch, target, settings); wait > 0 {
 		interval = min(interval, wait)
-	} else if epoch > target.Epoch && !b.s.held.Admits(b.client.name(), b.taskGrowth(settings.Standbys)) {
+	} else if epoch > target.Epoch && !b.s.held.Admits(b.client.name(), b.taskGrowth(b.soft.admitted)) {
 		// An error would end a running application, which can keep its old assignment instead.
 		b.status(statusAssignmentDelayed, "The coordinator has no memory for these tasks; raise group.coordinator.max.bytes.")
 	} else if epoch > target.Epoch {
-		target.Epoch, tasks = epoch, b.assign(epoch, settings)
+		target.Epoch, tasks, b.soft.admitted = epoch, b.assign(epoch, settings), b.layout.taskCount()
 	}
 	next := b.reconcile(target.Epoch, tasks)
 	if next.State == tasksUnreleased || len(b.layout.missing) > 0 {

@@ -286,6 +286,9 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	if indexErr != nil || txnErr != nil {
 		unread := next >= 0 && next <= l.o.LogStart
 		whole, err := d.rebuild(i, indexErr != nil, (txnErr != nil || len(txns) == 0) && !unread)
+		if err == nil && whole && next < 0 {
+			whole, err = d.confirmEnd(i)
+		}
 		if err != nil || !whole && next < 0 {
 			return false, err
 		}
@@ -294,7 +297,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 				Kind: EventRebuilt, From: seg.base, To: st.end, Cause: fmt.Sprint(errors.Join(indexErr, txnErr)),
 			})
 		}
-		if overflows(seg.base, st.end-1) {
+		if needsSplit(seg.base, st.end, next) {
 			return false, &overflowError{seg.base, st.end - 1}
 		}
 		if next < 0 {
@@ -306,7 +309,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 			return IsFull(err), ifNotFull(err) // on a full disk, keep the indexes in memory
 		}
 	}
-	if overflows(seg.base, st.end-1) {
+	if needsSplit(seg.base, st.end, next) {
 		return false, &overflowError{seg.base, st.end - 1}
 	}
 	if next >= 0 {
@@ -315,6 +318,10 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	}
 	return true, nil
 }
+
+// needsSplit reports whether a segment that ends at end has offsets too far from its base. next is the base of the
+// following segment, or -1. An end beyond that comes from a damaged base offset, which is for the scrub to repair.
+func needsSplit(base, end, next int64) bool { return overflows(base, end-1) && (next < 0 || end <= next) }
 
 // indexesEmpty reports whether all index files of a segment are empty or missing.
 func (d *loader) indexesEmpty(base int64) bool {

@@ -61,6 +61,9 @@ func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, nex
 	if !differs && b.BaseOffset() == next {
 		return false, nil
 	}
+	if i+1 < len(d.segs) && next < l.o.RecoveryPoint && b.BaseOffset() >= d.segs[i+1].base {
+		return true, nil
+	}
 	following, err := batches.peek()
 	flushed := int64(-1)
 	if i+1 == len(d.segs) && l.o.LogStart < l.o.RecoveryPoint {

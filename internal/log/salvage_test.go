@@ -114,10 +114,13 @@ func TestRecoveryOfTheLastCopyTruncatesATornTail(t *testing.T) {
 func TestACleanStartKeepsItsEndOffsetAndEpochsDespiteADamagedHeader(t *testing.T) {
 	t.Parallel()
 	closed := newReplica(t, 3).close()
-	for base, at := range map[int64]int{0: 0, 12: 3 * replicaBatch} {
+	for _, place := range [][2]int{{0, 0}, {0, 3 * replicaBatch}, {12, 3 * replicaBatch}} {
+		base, at := int64(place[0]), place[1]
 		for bit := range 8 * record.HeaderSize {
 			x := closed.fork(vfs.LoseNothing, 0)
-			x.flip(base, at+bit/8, 1<<(bit%8))
+			if x.flip(base, at+bit/8, 1<<(bit%8)); bit%2 == 0 {
+				x.remove(indexName(base))
+			}
 			o := x.options()
 			o.RecoveryPoint, o.Clean, o.LastCopy = 24, true, true
 			l, err := Open(o)

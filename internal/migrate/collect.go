@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -32,7 +31,8 @@ type snapshot struct {
 	settings map[int32][]admin.Setting
 	topics   []topic
 	// missing lists what could not be collected.
-	missing []string
+	missing        []string
+	decommissioned []int32 // see Options
 }
 
 type topic struct {
@@ -64,9 +64,8 @@ func (s *snapshot) note(what string, err error) {
 	}
 }
 
-func collect(
-	ctx context.Context, client *kgo.Client, access admin.ControllerAccess, timeout time.Duration,
-) (*snapshot, error) {
+func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAccess, o Options) (*snapshot, error) {
+	timeout := o.Timeout
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	d, err := admin.Connect(ctx, client, timeout/5)
@@ -74,7 +73,7 @@ func collect(
 		return nil, err
 	}
 	defer d.Close()
-	s := &snapshot{clusterID: d.ClusterID}
+	s := &snapshot{clusterID: d.ClusterID, decommissioned: o.Decommissioned}
 	// A node that hangs must leave time for the later queries.
 	brief := func() context.Context {
 		limited, stop := context.WithTimeout(ctx, timeout/4)
@@ -181,7 +180,7 @@ func (s *snapshot) readControllers(brief func() context.Context, access admin.Co
 		known := slices.ContainsFunc(s.nodes, func(n Node) bool {
 			return n.ID == id && (n.Voter || n.Software == Unknown)
 		})
-		if r.probeErr != nil && !known && !s.isConfigured(addresses[id]) && !s.hasControllerRole(id) {
+		if r.probeErr != nil && !known && slices.Contains(s.decommissioned, id) {
 			continue // the registration of a decommissioned controller
 		}
 		n := s.node(id)
@@ -232,12 +231,4 @@ func (s *snapshot) configuredVoters() map[int32]string {
 		}
 	}
 	return addresses
-}
-
-// isConfigured reports whether any node is configured to contact a controller at addr.
-func (s *snapshot) isConfigured(addr string) bool {
-	return slices.Contains(slices.Collect(maps.Values(s.configuredVoters())), addr) ||
-		slices.ContainsFunc(s.nodes, func(n Node) bool {
-			return slices.Contains(s.list(n.ID, "controller.quorum.bootstrap.servers"), addr)
-		})
 }

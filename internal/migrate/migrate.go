@@ -111,6 +111,8 @@ type Options struct {
 	To Software
 	// AllowUnavailable turns partitions that cannot tolerate a restart from blockers into warnings.
 	AllowUnavailable bool
+	// Decommissioned lists controllers that are still registered but gone for good. Any other is waited for.
+	Decommissioned []int32
 	// Timeout limits each of the two passes over the cluster.
 	Timeout time.Duration
 }
@@ -118,7 +120,7 @@ type Options struct {
 // Assess describes the migration of the cluster to o.To. It fails only if no bootstrap server responds. It needs
 // DESCRIBE and DESCRIBE_CONFIGS on the cluster and all topics, and access to the controller listeners.
 func Assess(ctx context.Context, client *kgo.Client, access admin.ControllerAccess, o Options) (Report, error) {
-	s, err := collect(ctx, client, access, o.Timeout)
+	s, err := collect(ctx, client, access, o)
 	if err != nil {
 		return Report{}, err
 	}

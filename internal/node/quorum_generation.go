@@ -66,11 +66,18 @@ func (n *Node) checkGeneration(image *metadata.Image, delta *metadata.Delta) err
 	return nil
 }
 
-// saveMetadata stores the image of a broker that has no metadata log. It may be the newest copy that survives the loss
+// saveMetadata stores the image of a broker that is not a voter. It may be the newest copy that survives the loss
 // of the controllers. It includes credentials.
 func (n *Node) saveMetadata() {
-	if n.broker == nil || n.host != nil || n.broker.Image().Offset() < 0 {
+	if n.broker == nil || n.broker.Image().Offset() < 0 {
 		return
+	}
+	if n.host != nil {
+		select {
+		case <-n.joined:
+			return
+		default: // a controller without a vote, as during a migration, may have an empty log
+		}
 	}
 	c, err := metadata.NewCopy(n.broker.Image())
 	var data []byte

@@ -30,6 +30,10 @@ func (n *Node) checkVoters(ctx context.Context, t *takeover) error {
 		t.rejoin = true
 		if t.leaderEpoch, err = n.confirmNotVoter(ctx, t.log); err != nil {
 			t.problem("%v", err)
+		} else if len(static) > 1 {
+			// If Kafka were started again on two emptied logs, they would be a majority of that list, and elect a leader.
+			t.problem("controller.quorum.voters is set, but the quorum is dynamic: replace it with " +
+				"controller.quorum.bootstrap.servers, listing all controllers as host:port")
 		}
 		return nil
 	}
@@ -69,7 +73,9 @@ func (n *Node) confirmNotVoter(ctx context.Context, local *quorum.KafkaLog) (lea
 		case q.LeaderEpoch < local.Epoch:
 			err = fmt.Errorf("%s leads epoch %d, but this node has seen epoch %d", addr, q.LeaderEpoch, local.Epoch)
 		case slices.ContainsFunc(q.CurrentVoters, func(v replicaState) bool { return v.ReplicaID == n.id }):
-			return 0, fmt.Errorf("%w of the quorum that node %d leads: %s", errStillVoter, q.LeaderID, advice)
+			return 0, fmt.Errorf("%w of the quorum that node %d leads: %s", errStillVoter, q.LeaderID, advice+
+				fmt.Sprintf("; if that node runs Stele already, run `stele cluster voters remove %d`, start Stele here, "+
+					"and add this voter again", n.id))
 		default:
 			if first == nil || first.LeaderEpoch != q.LeaderEpoch {
 				first = q

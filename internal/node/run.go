@@ -32,6 +32,7 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 		return err
 	}
 	n.logListeners()
+	logger.Info("memory budgets", "memoryLimit", n.opts.MemoryLimit)
 	n.warnOfOverriddenSettings()
 
 	failed := make(<-chan error)

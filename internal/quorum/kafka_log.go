@@ -359,6 +359,12 @@ func (k *kafkaReader) batchFollows(path string, position int64) (bool, error) {
 // quorumState reads the voters and latest epoch from the quorum-state file.
 func (k *kafkaReader) quorumState() error {
 	k.QuorumEpoch = max(k.QuorumEpoch, k.Epoch)
+	if k.KRaftVersion > 0 { // the log has the voters, even if an operator has deleted the file
+		k.Voters = nil
+		for _, v := range k.VoterSet {
+			k.Voters = append(k.Voters, v.VoterID)
+		}
+	}
 	name := filepath.Join(k.Dir, quorumStateName)
 	text, err := vfs.ReadFile(k.fs, name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -372,14 +378,8 @@ func (k *kafkaReader) quorumState() error {
 		return &KafkaLogError{File: name, Err: err}
 	}
 	k.QuorumEpoch = max(k.QuorumEpoch, q.LeaderEpoch)
-	if len(q.CurrentVoters) > 0 {
+	if len(q.CurrentVoters) > 0 && k.KRaftVersion == 0 {
 		k.Voters = q.CurrentVoters
-	}
-	if k.KRaftVersion > 0 {
-		k.Voters = nil
-		for _, v := range k.VoterSet {
-			k.Voters = append(k.Voters, v.VoterID)
-		}
 	}
 	return nil
 }

@@ -323,7 +323,7 @@ func (p *partition) outcome(err error, report bool) error {
 	case errors.Is(err, share.ErrFencedStateEpoch), errors.Is(err, share.ErrUninitialized):
 		p.close(errReload)
 	case errors.Is(err, share.ErrStateLimit):
-		// A retry would fail too. From the stored state, delivery can advance the start offset and so make room.
+		// A retry would fail too. Delivery resumes from the stored state as far as the coordinator has memory.
 		p.m.counts.failedWrites.Add(1)
 		p.warn("share partition state was rejected; reloading the stored state", err)
 		p.pause(rejectedTries)

@@ -245,6 +245,7 @@ func TestPackagingImage(t *testing.T) {
 		c := newContainer(t, i.rootfs, w, 1, []string{"kafka"})
 		c.memory = 96 << 20
 		healthy(run(c))
+		c.stop()
 		log, err := os.ReadFile(filepath.Join(c.bundle, "log"))
 		if must(t, err); !strings.Contains(string(log), fmt.Sprint("memoryLimit=", c.memory)) {
 			t.Errorf("the node does not report the limit")
