@@ -129,7 +129,7 @@ func TestUsageErrors(t *testing.T) {
 		{[]string{"consume", "x", "--isolation", "dirty"}, "read_committed"},
 		{[]string{"consume", "x", "-g", "g", "-p", "0"}, "cannot be combined"},
 		{[]string{"group", "reset-offsets", "g"}, "--to earliest"},
-		{[]string{"config", "get"}, "--topic, --broker, --all-brokers"},
+		{[]string{"config", "get"}, "--topic, --group, --broker, --all-brokers"},
 		{[]string{"config", "set", "--topic", "x"}, "NAME=VALUE"},
 		{[]string{"log", "dump", "/nowhere/at/all"}, "log dump"},
 		{[]string{"log", "verify", "/nowhere/at/all"}, "log verify"},

@@ -228,8 +228,10 @@ func (s *Shard) initialize(now time.Time, req *Request, old *State, fx *Effects)
 		next.Complete = Unset
 	}
 	if old != nil {
-		if old.StateEpoch == req.StateEpoch && old.LeaderEpoch != Unset {
-			return // a delayed duplicate must not erase the progress made since
+		// A delayed duplicate must not erase the progress made since. A retry must not write again, or it would time out
+		// like the first attempt while replication is slow.
+		if old.StateEpoch == req.StateEpoch && (old.LeaderEpoch != Unset || old.StartOffset == next.StartOffset) {
+			return
 		}
 		next.SnapshotEpoch = old.SnapshotEpoch
 	}

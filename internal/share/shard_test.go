@@ -217,3 +217,13 @@ func TestADelayedDeleteKeepsNewerState(t *testing.T) {
 		t.Error("after a current Delete:", err)
 	}
 }
+
+func TestARetriedInitializeWritesNothing(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.do(Request{Op: Initialize, StateEpoch: 9, StartOffset: Unset})
+	written := len(f.log)
+	if f.do(Request{Op: Initialize, StateEpoch: 9, StartOffset: Unset}); len(f.log) != written {
+		t.Errorf("the retry wrote %d records", len(f.log)-written)
+	}
+}
