@@ -291,6 +291,7 @@ func (q *queue) drain() error {
 			}
 			for deadline := time.Now().Add(healTime); err == nil; m.consume(context.Background(), tp, true) {
 				start := q.w.replicaAt(int(p.leader), p.topic.id, p.id)
+				before := len(due)
 				q.mu.Lock()
 				due = slices.DeleteFunc(due, func(r visible) bool {
 					return q.stateLost || q.fate(queued{tp, r.offset, r.id}).settled ||
@@ -299,6 +300,10 @@ func (q *queue) drain() error {
 				q.mu.Unlock()
 				if len(due) == 0 {
 					break
+				}
+				// A fetch returns at most one small segment, and with replica.fetch.min.bytes a round takes 5 s.
+				if len(due) < before {
+					deadline = time.Now().Add(healTime)
 				}
 				if time.Sleep(20 * time.Millisecond); time.Now().After(deadline) {
 					err = fmt.Errorf("S1: the share group has not settled %d records, the first is %+v", len(due), due[0])
