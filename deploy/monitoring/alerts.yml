@@ -40,9 +40,7 @@ groups:
         annotations: {summary: '{{ $labels.instance }} has no contact with the controller'}
       - alert: SteleUncleanElection
         # The second term is for a broker that was elected before it was first scraped.
-        expr: >-
-          sum by (job) (increase(stele_unclean_elections_total[30m]) > 0
-          or stele_unclean_elections_total unless stele_unclean_elections_total offset 30m) > 0
+        expr: sum by (job) (increase(stele_unclean_elections_total[30m]) > 0 or stele_unclean_elections_total unless stele_unclean_elections_total offset 30m) > 0
         labels: {severity: critical}
         annotations: {summary: 'An unclean election may have lost records'}
       - alert: SteleLogDirectoryOffline

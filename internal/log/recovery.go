@@ -321,7 +321,9 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 
 // needsSplit reports whether a segment that ends at end has offsets too far from its base. next is the base of the
 // following segment, or -1. An end beyond that comes from a damaged base offset, which is for the scrub to repair.
-func needsSplit(base, end, next int64) bool { return overflows(base, end-1) && (next < 0 || end <= next) }
+func needsSplit(base, end, next int64) bool {
+	return overflows(base, end-1) && (next < 0 || end <= next)
+}
 
 // indexesEmpty reports whether all index files of a segment are empty or missing.
 func (d *loader) indexesEmpty(base int64) bool {

@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 type node struct {
 	harness.Node
@@ -118,7 +118,7 @@ func (c *cluster) sh(script string) string {
 
 func (c *cluster) eventually(check func() error) {
 	c.t.Helper()
-	harness.Eventually(c.t, patience, 200*time.Millisecond, check)
+	harness.Eventually(c.t, waitTimeout, 200*time.Millisecond, check)
 }
 
 // retry repeats a command until it succeeds.

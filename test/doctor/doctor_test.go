@@ -41,7 +41,7 @@ func TestOutages(t *testing.T) {
 	c.sh("stele topic create strict --replication-factor 3 --config min.insync.replicas=3")
 	c.prints("stele doctor --can-stop 2", "1 partition would have no leader", "strict: partition 0")
 
-	c.must(c.nodes[1].Stop(patience))
+	c.must(c.nodes[1].Stop(waitTimeout))
 	c.finds("broker-down leaderless under-min-isr under-replicated", "broker 2 is down", "2 of 3 voters",
 		"1 partition has no leader because broker 2 is down", "single: partition", "strict: partition 0")
 	c.prints("stele doctor --can-stop 3", "the quorum would have no majority", "safe: partition 0")
@@ -82,7 +82,7 @@ func TestLayout(t *testing.T) {
 
 func TestUnreachableAddress(t *testing.T) {
 	c := newCluster(t, 3)
-	c.must(c.nodes[2].Stop(patience))
+	c.must(c.nodes[2].Stop(waitTimeout))
 	nowhere := harness.FreeAddr(t)
 	c.start(3, "advertised.listeners=PLAINTEXT://"+nowhere)
 	c.nodes = c.nodes[:2] // no bootstrap server can vouch for node 3
@@ -149,7 +149,7 @@ func TestExpiringCertificate(t *testing.T) {
 	c.must(os.WriteFile(file, ca.Sign(template).PEM(), 0o600))
 	n := c.nodes[0]
 	c.sh("stele topic create wide --partitions 20")
-	c.must(n.Stop(patience))
+	c.must(n.Stop(waitTimeout))
 	if lines := n.Lines("no leader"); len(lines) > 1 {
 		t.Errorf("a stop logged %d lines about leaders", len(lines))
 	}

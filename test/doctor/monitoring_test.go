@@ -60,7 +60,7 @@ func TestMonitoringQueriesReturnDataFromPrometheus(t *testing.T) {
 	c := newCluster(t, 3, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+t.TempDir())
 	n := c.nodes[2]
 	c.must(os.WriteFile(pem, pki.NewCA("ca").Issue("node", "127.0.0.1").PEM(), 0o600))
-	c.must(n.Stop(patience))
+	c.must(n.Stop(waitTimeout))
 	c.startWithTLS(3, pem)
 	c.sh(`stele doctor --in-sync --wait 1m
 stele topic create orders --partitions 3
