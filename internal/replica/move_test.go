@@ -506,19 +506,21 @@ func TestDivergedFutureReplicaIsNotPromoted(t *testing.T) {
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
 	p := n.partition("t")
-	future, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
-	if err == nil {
-		_, err = future.AppendAsFollower([]byte(n.bytesOf()), 0)
-	}
-	if err == nil {
-		err = p.log().TruncateTo(5, "for the test")
-	}
-	if err != nil {
+	diverged := []byte(n.bytesOf())
+	if err := p.log().TruncateTo(5, "for the test"); err != nil {
 		t.Fatal(err)
 	}
 	n.elect("t", 1)
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
+	// Created after the last metadata change, which would start a mover that competes with this test.
+	future, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
+	if err == nil {
+		_, err = future.AppendAsFollower(diverged, 0)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	if promoted, err := (&move{m: n.m, p: p, dest: "/b"}).promote(future); promoted || err != nil {
 		t.Errorf("promoted: %t, %v", promoted, err)
 	}
