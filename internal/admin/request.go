@@ -49,6 +49,10 @@ func requestBootstrap(ctx context.Context, client *kgo.Client, req kmsg.Request)
 	var first error
 	for _, seed := range client.SeedBrokers() {
 		resp, err := seed.Request(ctx, req)
+		// An earlier request that timed out closes the shared connection, possibly after this one was queued on it.
+		if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
+			resp, err = seed.Request(ctx, req)
+		}
 		if err == nil {
 			return resp, nil
 		}
