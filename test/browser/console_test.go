@@ -162,6 +162,7 @@ func manageTopics(c *cluster, b *tab) {
 	for _, name := range []string{"orders", "payments", "scratch"} {
 		b.open("/create-topic", "Replication factor")
 		b.fill("[name=name]", name, "[name=partitions]", "3", "[name=configs]", "retention.ms=-1")
+		b.screenshot("create-topic")
 		b.click("form .primary", "The topic was created")
 	}
 	b.click(".tabs a[href$=config]", "cleanup.policy")
@@ -208,6 +209,7 @@ func loseRecords(c *cluster, b *tab) {
 	b.screenshot("leaderless")
 	b.click("[name=unclean]", "lost permanently")
 	b.confirm("orders-0", "elected")
+	b.screenshot("elected")
 	c.await(3, 1)
 	c.restart(2)
 	c.await(3, 2)
@@ -254,6 +256,7 @@ func inspectGroups(c *cluster, b *tab) {
 	c.commit(hostile+"-idle", 2000, -1)
 	b.open("/group?id="+url.QueryEscape(hostile), hostile, "Client ID", "Rebalances")
 	b.open("/topics/orders/consumers", hostile, "analytics")
+	b.screenshot("consumers")
 	b.press("g", "g")
 	b.shows("Coordinator", hostile)
 	b.screenshot("groups")
