@@ -25,8 +25,8 @@ func TestAnotherModuleEmbedsACluster(t *testing.T) {
 	}
 	guide := harness.CodeBlocks(t, "../../docs/how-to/embed.md", "Add it to your module")[0].Text
 	cmd := exec.Command("sh", "-ec", "go mod init example.com/embedding\n"+
-		strings.ReplaceAll(guide, "../stele", repository)+
-		"\ngo get github.com/IBM/sarama@v1.61.1; go test -vet=off -timeout 5m")
+		"go mod edit -require github.com/IBM/sarama@v1.61.1\n"+
+		strings.ReplaceAll(guide, "../stele", repository)+"\ngo test -vet=off -timeout 5m")
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
