@@ -36,11 +36,12 @@ func (b *broker) leaderlessLogs() (reports []candidate.Report) {
 // electedByLog checks a clean election from outside the ISR and the ELR: no replica that was in sync has a longer log.
 func (k *checker) electedByLog(img *metadata.Image, topic *metadata.Topic, was *metadata.Partition, leader int32) {
 	k.w.counts["elections by log"]++
-	if len(was.ISR) > 0 || len(was.LastKnownELR) == 0 {
+	// A partition that lost its leader before the ELR was enabled keeps its last ISR member until this change.
+	if was.Leader != metadata.NoLeader || len(was.ISR)+len(was.LastKnownELR) == 0 {
 		k.w.fail("%s-%d: %d is elected cleanly from outside the ISR %v", topic.Name, was.ID, leader, was.ISR)
 	}
 	winner, _ := img.Broker(leader)
-	for _, id := range slices.Concat(was.ELR, was.LastKnownELR) {
+	for _, id := range slices.Concat(was.ISR, was.ELR, was.LastKnownELR) {
 		if b, ok := img.Broker(id); ok && slices.Contains(was.Replicas, id) &&
 			(id == kafkaBroker || modelEndOffset(b.Epoch, was) > modelEndOffset(winner.Epoch, was)) {
 			k.w.fail("%s-%d: %d is elected cleanly, but %d may have a longer log", topic.Name, was.ID, leader, id)
