@@ -3,8 +3,11 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -78,7 +81,7 @@ func (tr *cluster) voters() string {
 func (tr *cluster) dataDir(i int) string { return filepath.Join(tr.dir, fmt.Sprint(i)) }
 
 // try starts node i and waits until it is ready; its log goes to w.
-func (tr *cluster) try(ctx context.Context, i int, w *bytes.Buffer, set ...string) error {
+func (tr *cluster) try(ctx context.Context, i int, w io.Writer, set ...string) error {
 	role := fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:%d", tr.ports[i])
 	switch {
 	case tr.separateRoles && i > 10:
@@ -128,14 +131,20 @@ func (tr *cluster) startWith(set []string, ids ...int) {
 		one := *tr
 		one.nodes = map[int]*node.Node{}
 		started[k] = &one
-		wg.Go(func() { errs[k] = one.try(ctx, i, new(bytes.Buffer), set...) })
+		wg.Go(func() {
+			var log testutil.LockedBuffer
+			if err := one.try(ctx, i, &log, set...); err != nil {
+				errs[k] = fmt.Errorf("node %d: %w\n%s", i, err, &log)
+			}
+		})
 	}
 	wg.Wait()
-	for k, i := range ids {
-		if errs[k] != nil {
-			tr.t.Fatalf("node %d: %v", i, errs[k])
-		}
-		tr.nodes[i] = started[k].nodes[i]
+	for _, one := range started {
+		maps.Copy(tr.nodes, one.nodes)
+	}
+	// One node's failure makes the others time out, so all errors are reported.
+	if err := errors.Join(errs...); err != nil {
+		tr.t.Fatal(err)
 	}
 }
 

@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -114,22 +113,6 @@ func Compile(ctx context.Context, classPath, dir string, sources ...string) (str
 		return "", fmt.Errorf("javac: %w\n%s", err, out)
 	}
 	return classPath + ":" + dir, nil
-}
-
-// portsTried counts the ports that FreePort has looked at.
-var portsTried atomic.Int64
-
-// FreePort returns a different unused TCP port on 127.0.0.1 on each call. The port is below the ephemeral range, so an
-// outgoing connection cannot take it while its node is down.
-func FreePort() (int, error) {
-	const first, count = 12000, 20000
-	for range count {
-		port := first + (os.Getpid()%count*997+int(portsTried.Add(1)))%count
-		if l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err == nil {
-			return port, l.Close()
-		}
-	}
-	return 0, errors.New("no port is free")
 }
 
 // Node is an Apache Kafka process in combined broker and controller mode. It is not safe for concurrent use.
