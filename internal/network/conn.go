@@ -22,6 +22,8 @@ const (
 	peekBytes = wire.FrameSizeBytes + 8
 	// firstBytes must arrive before a large request is granted memory, so a size prefix alone reserves nothing.
 	firstBytes = 4096
+	// smallBuffer is a connection's initial read buffer. Heartbeats and incremental fetches fit in it.
+	smallBuffer = 512
 	// halfCloseGrace is how long responses are still sent after the client has closed its sending side.
 	halfCloseGrace = 5 * time.Second
 	// A deadline may expire early by 1/deadlineSlack of its timeout. This avoids resetting it for every request.
@@ -92,7 +94,7 @@ type conn struct {
 func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
 	c := &conn{
 		srv: s, ln: ln, nc: nc, remote: nc.RemoteAddr().String(), ip: ip, id: s.nextConn.Add(1),
-		r:        bufio.NewReaderSize(nc, firstBytes),
+		r:        bufio.NewReaderSize(nc, smallBuffer),
 		queue:    make(chan *Request, s.opts.MaxInFlight),
 		progress: make(chan struct{}, 1), forgotten: make(chan struct{}),
 		identity: authn.Identity{Principal: security.Anonymous},
@@ -157,6 +159,9 @@ func (c *conn) read() error {
 		if err != nil {
 			return err
 		}
+		if key == wire.KeyProduce || wire.FrameSizeBytes+size > smallBuffer {
+			c.growReadBuffer()
+		}
 		if key == keySaslHandshake && !c.identity.Expires.IsZero() {
 			if err := c.reauthenticate(); err != nil {
 				return err
@@ -192,6 +197,16 @@ func (c *conn) read() error {
 		if key == wire.KeyProduce && end != nil {
 			return end
 		}
+	}
+}
+
+// growReadBuffer enlarges the read buffer to firstBytes. The old reader stays underneath; once empty, it passes large
+// reads through without copying.
+func (c *conn) growReadBuffer() {
+	if c.r.Size() < firstBytes {
+		buffered := c.r.Buffered()
+		c.r = bufio.NewReaderSize(c.r, firstBytes)
+		_, _ = c.r.Peek(buffered) // cannot block; moves the bytes to where Buffered counts them
 	}
 }
 
