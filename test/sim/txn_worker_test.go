@@ -72,13 +72,13 @@ func retriable(err error) bool {
 	return errors.Is(err, errRetry) || errors.Is(err, txn.ErrConcurrentTransactions)
 }
 
-// retry resends a producer request until its outcome is known. If impatient is set, it may give up earlier.
-func (k *worker) retry(impatient bool, serve func(reply func(error)), then func(error)) {
+// retry resends a producer request until its outcome is known. If mayGiveUp is set, it may give up earlier.
+func (k *worker) retry(mayGiveUp bool, serve func(reply func(error)), then func(error)) {
 	rpc(k.w, route{requestTimeout, k.txnProducer.v2()}, errRetry, serve, func(err error) {
 		k.run(func() {
-			if retriable(err) && !(impatient && errors.Is(err, errRetry) &&
+			if retriable(err) && !(mayGiveUp && errors.Is(err, errRetry) &&
 				k.w.fault(30, "producer gives up waiting")) {
-				k.soon(func() { k.retry(impatient, serve, then) })
+				k.soon(func() { k.retry(mayGiveUp, serve, then) })
 			} else {
 				then(err)
 			}

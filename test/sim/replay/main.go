@@ -82,6 +82,9 @@ var edits = []edit{
 	// Shuffle the run queue as under the race detector, so that seeds differ in their interleavings.
 	{"runtime/proc.go", "randomizeScheduler = raceenabled", "randomizeScheduler = true"},
 	{"runtime/proc.go", "cheaprandn(i + 1)", "randn(i + 1)"},
+
+	// Without garbage collection every allocation touches new memory. Huge pages save most of the page faults.
+	{"runtime/mem_linux.go", "if debug.disablethp != 0 {", "sysHugePageOS(v, n)\nif debug.disablethp != 0 {"},
 }
 
 func main() {
