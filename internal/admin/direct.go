@@ -44,11 +44,11 @@ type Direct struct {
 }
 
 // Connect reads the brokers and topics from the first of the client's bootstrap servers to respond. If that one has
-// stale metadata, it waits up to patience for another.
-func Connect(ctx context.Context, client *kgo.Client, patience time.Duration) (*Direct, error) {
+// stale metadata, it waits up to timeout for another.
+func Connect(ctx context.Context, client *kgo.Client, timeout time.Duration) (*Direct, error) {
 	d := &Direct{options: client.Opts(), leaders: map[kafka.TopicPartition]int32{}}
 	seeds, _ := client.OptValue(kgo.SeedBrokers).([]string)
-	if err := d.bootstrap(ctx, seeds, patience); err != nil {
+	if err := d.bootstrap(ctx, seeds, timeout); err != nil {
 		d.Close()
 		return nil, WrapError("describe the cluster", err)
 	}
@@ -115,7 +115,7 @@ func (d *Direct) greet(ctx context.Context, addr string) (g greeting) {
 	return g
 }
 
-func (d *Direct) bootstrap(ctx context.Context, seeds []string, patience time.Duration) (err error) {
+func (d *Direct) bootstrap(ctx context.Context, seeds []string, timeout time.Duration) (err error) {
 	racing, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -142,7 +142,7 @@ func (d *Direct) bootstrap(ctx context.Context, seeds []string, patience time.Du
 			best = &g
 			all.Go(func() {
 				select {
-				case <-time.After(patience):
+				case <-time.After(timeout):
 					cancel()
 				case <-racing.Done():
 				}

@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -124,9 +123,6 @@ func (l Layers) ValidateGroup(overrides map[string]string) error {
 	}
 	if topic := overrides["errors.deadletterqueue.topic.name"]; strings.HasPrefix(topic, "__") {
 		return &CrossError{"errors.deadletterqueue.topic.name", topic, "DLQ topic name must not start with '__'"}
-	}
-	if assignor, set := overrides["streams.assignor.name"]; set && !slices.Contains(broker.List("group.streams.assignors"), assignor) {
-		return &CrossError{"streams.assignor.name", assignor, "must be one of group.streams.assignors"}
 	}
 	for _, kind := range []string{"consumer", "share", "streams"} {
 		session, interval := kind+".session.timeout.ms", kind+".heartbeat.interval.ms"

@@ -46,7 +46,6 @@ func TestValidateGroup(t *testing.T) {
 		{map[string]string{"share.auto.offset.reset": "by_duration:-P1D"}, new(*ValueError)},
 		{map[string]string{"errors.deadletterqueue.topic.name": "__dlq"}, new(*CrossError)},
 		{map[string]string{"streams.num.standby.replicas": "2"}, new(*BoundError)},
-		{map[string]string{"streams.assignor.name": "lottery"}, new(*CrossError)},
 		{map[string]string{"no.such": "1"}, new(*UnknownError)},
 	} {
 		err := Layers{Static: static}.ValidateGroup(c.values)

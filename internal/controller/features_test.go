@@ -9,18 +9,6 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// everyFeature declares support for unimplemented features so that their rules can be tested.
-func everyFeature(k *cluster) *cluster {
-	levels := map[string]int16{metadata.FeatureELR: 1, metadata.FeatureTransaction: 2, metadata.FeatureGroup: 1}
-	k.c.opt.Supported = func(name string) (metadata.Feature, bool) {
-		if max, ok := levels[name]; ok {
-			return metadata.Feature{Name: name, Max: max}, true
-		}
-		return metadata.SupportedFeature(name)
-	}
-	return k
-}
-
 type featureUpdate struct {
 	name  string
 	level int16
@@ -44,13 +32,13 @@ func TestM013_all_or_nothing(t *testing.T) {
 	good, bad := featureUpdate{"group.version", 1, 1}, featureUpdate{"transaction.version", 3, 1}
 	for _, updates := range [][]featureUpdate{{good, bad}, {bad, good}, {bad, {"transaction.version", 2, 1}}} {
 		for version := int16(0); version <= 2; version++ {
-			k := everyFeature(newCluster(t))
+			k := newCluster(t)
 			if r := k.updateFeatures(version, updates...); r.Err == nil || len(r.Records) > 0 {
 				t.Errorf("v%d, %v: %v, %s", version, updates, r.Err, kinds(r.Records))
 			}
 		}
 	}
-	k := everyFeature(newCluster(t))
+	k := newCluster(t)
 	r := k.must(k.updateFeatures(2, good, featureUpdate{"transaction.version", 2, 1}))
 	if !r.Atomic || kinds(r.Records) != "FeatureLevel FeatureLevel" || k.c.Image().Feature("group.version") != 1 ||
 		k.c.Image().Feature("transaction.version") != 2 {
@@ -64,7 +52,7 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 	t.Parallel()
 	on := featureUpdate{metadata.FeatureELR, 1, 1}
 	at := func(level int16) *cluster {
-		k := everyFeature(newCluster(t, "min.insync.replicas=2").withoutELR())
+		k := newCluster(t, "min.insync.replicas=2").withoutELR()
 		k.replay([]metadata.Record{
 			&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: level},
 		})
@@ -124,7 +112,7 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 // A feature goes down by a downgrade only, and at level 0 is not finalized any more.
 func TestM017_transaction_version_down(t *testing.T) {
 	t.Parallel()
-	k := everyFeature(newCluster(t))
+	k := newCluster(t)
 	k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 2, 1}))
 	if r := k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 0, 1}); !errors.Is(r.Err,
 		ErrInvalidUpdateVersion) || len(r.Records) > 0 {
@@ -161,7 +149,7 @@ func TestReleaseUpgradeFinalizesSupportedFeatures(t *testing.T) {
 
 func TestKRaftVersionAcceptsItsLevelAndRejectsInvalidUpdates(t *testing.T) {
 	t.Parallel()
-	k := everyFeature(newCluster(t))
+	k := newCluster(t)
 	for _, u := range []featureUpdate{{metadata.FeatureKRaftVersion, 0, 1}, {metadata.FeatureKRaftVersion, 0, 2}} {
 		if r := k.updateFeatures(2, u); r.Err != nil || len(r.Records) > 0 {
 			t.Errorf("%v: %v, %s", u, r.Err, kinds(r.Records))

@@ -92,6 +92,11 @@ func TestSettingsWithoutAnEffectAreRejected(t *testing.T) {
 	k := clusterAt(t, metadata.LevelLatest)
 	k.want("built-in", codeOf(k.setConfig(metadata.ResourceGroup, "g", "streams.assignor.name", "sticky")), "ok")
 	k.want("plug-in", codeOf(k.setConfig(metadata.ResourceGroup, "g", "streams.assignor.name", "own")), "INVALID_CONFIG")
+	// A value that was taken over from Kafka does not block other changes.
+	k.replay([]metadata.Record{&metadata.ConfigRecord{
+		ResourceType: metadata.ResourceGroup, ResourceName: "g", Name: "streams.assignor.name", Value: new("own"),
+	}})
+	k.want("other setting", codeOf(k.setConfig(metadata.ResourceGroup, "g", "share.delivery.count.limit", "3")), "ok")
 }
 
 func TestDeleteTopicsReportsEachTopicOnce(t *testing.T) {
