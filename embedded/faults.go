@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"slices"
 
@@ -179,6 +180,11 @@ func (c *Cluster) truncate(ctx context.Context, tp kafka.TopicPartition, offset 
 
 // truncate truncates a replica of a stopped broker, and returns its log end offset.
 func (m *member) truncate(tp kafka.TopicPartition, offset int64) (int64, error) {
+	// The broker would take a log that ends below its recovery point as damaged.
+	err := m.files.Remove(filepath.Join(m.dir, log.RecoveryPointCheckpoint))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return 0, err
+	}
 	l, err := log.Open(log.Options{
 		FS: m.files, Dir: filepath.Join(m.dir, tp.String()), Topic: tp.Topic, Partition: tp.Partition,
 		Config: log.DefaultConfig(), Clean: true, RecoveryPoint: -1, LogStart: -1, HighWatermark: -1, Logger: m.logger,

@@ -134,7 +134,7 @@ func (e *env) salvage(dirs []string, execute bool) error {
 			for _, note := range l.Notes {
 				e.printLine("  %s", note)
 			}
-			if execute {
+			if l.Original != "" {
 				e.printLine("  the damaged segment is kept as %s", l.Original)
 			}
 		}

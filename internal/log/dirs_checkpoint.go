@@ -102,7 +102,12 @@ func (d *Dirs) savePositions(ld *logDir) error {
 
 // writePositions writes all checkpoints of ld. The caller holds writeMu.
 func (d *Dirs) writePositions(ld *logDir) error {
-	// Write log start offsets first: advancing one raises the recovery point without flushing the data below it.
+	// Advancing a log start offset raises the recovery point without flushing the data below it. The recovery points are
+	// therefore read before the log start offsets, and written after them.
+	points := map[*Log]int64{}
+	for _, l := range d.everyLog() {
+		points[l] = l.RecoveryPoint()
+	}
 	if err := d.saveCheckpoint(ld, LogStartCheckpoint, &ld.logStarts, (*Log).LogStartToSave); err != nil {
 		return err
 	}
@@ -113,7 +118,10 @@ func (d *Dirs) writePositions(ld *logDir) error {
 		return err
 	}
 	return d.saveCheckpoint(ld, RecoveryPointCheckpoint, &ld.recoveryPoints, func(l *Log) (int64, bool) {
-		return l.RecoveryPoint(), true
+		if point, ok := points[l]; ok {
+			return point, true
+		}
+		return l.RecoveryPoint(), true // opened meanwhile
 	})
 }
 

@@ -324,9 +324,6 @@ func TestS061_marker(t *testing.T) {
 		} else if err := vfs.WriteFileAtomic(b.fs, "/d/"+CleanShutdownName, []byte(c.content)); err != nil {
 			t.Fatal(err)
 		}
-		if err := vfs.WriteFileAtomic(b.fs, "/d/"+RecoveryPointCheckpoint, []byte("0\n1\nt 0 4\n")); err != nil {
-			t.Fatal(err)
-		}
 		d, err := OpenDirs(b.options())
 		if err != nil {
 			t.Fatal(err)

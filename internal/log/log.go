@@ -9,7 +9,8 @@
 //     after truncation or deletion.
 //   - Data between the log start offset and the recovery point is durable.
 //   - A leader epoch is checkpointed before its first batch is written.
-//   - Checkpoints lowered by a truncation are durable before the next append.
+//   - No crash leaves a log that ends below its checkpointed recovery point: a truncation lowers that first. The other
+//     checkpoints that it lowers are durable before the next append.
 //   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
 //   - A damaged segment is replaced only by a complete, verified and durable one; see [Log.Repair].
 //   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
@@ -72,7 +73,7 @@ type Options struct {
 	// Clean is set after a clean shutdown, and skips recovery.
 	Clean bool
 	// LastCopy is set unless another replica is known to lead. Open then fails with *DamagedFlushedError rather
-	// than truncate at damage in flushed data.
+	// than return a log that ends below RecoveryPoint.
 	LastCopy bool
 
 	Now    func() time.Time // nil: time.Now
@@ -81,8 +82,9 @@ type Options struct {
 	OnEvent func(Event)
 	// OnOffline is called once, with Log.mu held, when an I/O error requires taking the directory offline.
 	OnOffline func(*StorageError)
-	// SavePositions durably writes the directory's checkpoints. It is called with Log.mu held, before any further
-	// append, when the log is truncated below a checkpoint or its start offset advances.
+	// SavePositions durably writes the directory's checkpoints. It is called with Log.mu held: before a
+	// truncation below the recovery point, and before the next append once the log is truncated below another checkpoint
+	// or its start offset advances.
 	SavePositions func() error
 	// Producers counts producers across logs, for producer.id.max.count. nil disables the limit.
 	Producers *ProducerTotal
@@ -150,6 +152,7 @@ type Log struct {
 	oldestTxn         atomic.Int64     // cached result of OldestTxn; 0 if none
 	snapshotAt        int64            // offset of the newest producer snapshot, -1: none
 	positionsUnsaved  bool             // the checkpoints must be written before the next append
+	pointUnsaved      bool             // the checkpointed recovery point may be above recoveryPoint
 	loadStart         int64            // the log start while the log is being loaded
 	foundUnsynced     bool             // the previous process may not have synced its last truncation
 	// dirChanges counts directory entry changes, and dirSynced those known to be durable. Unlike a dirty flag, counters

@@ -19,7 +19,8 @@ import (
 // Open opens or creates a log. After an unclean shutdown it validates the segments from the recovery point on and
 // truncates at the first corrupt batch. Missing or corrupt indexes, snapshots and epoch checkpoints are rebuilt.
 //
-// It returns *StorageError on an I/O error and *CorruptError if the log is unrecoverable.
+// It returns *StorageError on an I/O error and *CorruptError if the log is unrecoverable, or would end below the
+// recovery point although Options.LastCopy is set.
 func Open(o Options) (*Log, error) {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -126,8 +127,7 @@ func (d *loader) load() error {
 	return nil
 }
 
-// reportLoss emits EventRecovered if bytes were truncated or the log ends below a checkpoint. The latter is the only
-// evidence of a deleted or emptied segment file.
+// reportLoss emits EventRecovered if bytes were truncated or the log ends below a checkpoint.
 func (d *loader) reportLoss() {
 	l := d.l
 	e := Event{Kind: EventRecovered, From: l.leo, To: l.leo, Bytes: d.dropped}
@@ -261,7 +261,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 		return false, err
 	}
 	if st.size == 0 && next < 0 && d.indexesEmpty(seg.base) {
-		return true, nil
+		return d.isCleanEnd(st.end), nil
 	}
 	txns, txnErr, err := l.readTxnIndex(seg.base)
 	if err != nil {
@@ -274,7 +274,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	}
 	if indexErr == nil {
 		if ok, err = d.findEnd(i); ok && next < 0 {
-			ok, err = d.confirmEnd(i)
+			ok = d.isCleanEnd(st.end)
 		}
 		if err != nil || !ok && next < 0 {
 			return false, err
@@ -286,10 +286,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	if indexErr != nil || txnErr != nil {
 		unread := next >= 0 && next <= l.o.LogStart
 		whole, err := d.rebuild(i, indexErr != nil, (txnErr != nil || len(txns) == 0) && !unread)
-		if err == nil && whole && next < 0 {
-			whole, err = d.confirmEnd(i)
-		}
-		if err != nil || !whole && next < 0 {
+		if err != nil || next < 0 && !(whole && d.isCleanEnd(st.end)) {
 			return false, err
 		}
 		if txnErr != nil || !errors.Is(indexErr, index.ErrNoTimes) || len(st.times.Entries) > 0 {
@@ -443,6 +440,9 @@ func (d *loader) rebuildIndexes(i int) (bool, error) {
 
 // recoverSegments validates the unflushed segments and truncates the log at the first corruption.
 func (d *loader) recoverSegments() error {
+	if len(d.segs) == 0 {
+		return d.protectFlushed(0, 0)
+	}
 	if d.recoverFrom >= len(d.segs) {
 		return nil
 	}
@@ -456,30 +456,44 @@ func (d *loader) recoverSegments() error {
 	l.producers, d.producersDone = p, true
 	expected, lastEpoch := int64(0), record.NoLeaderEpoch
 	for i := d.recoverFrom; i < len(d.segs); i++ {
-		truncated, err := d.recoverSegment(i, &expected, &lastEpoch)
+		invalid, err := d.recoverSegment(i, &expected, &lastEpoch)
 		if err != nil {
 			return err
 		}
 		d.scanned++
-		if i+1 < len(d.segs) {
-			if err := ifNotFull(l.saveIndexes(d.segs[i].base, &d.states[i], false)); err != nil {
-				return err
-			}
+		if invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i) {
+			return d.endLogAt(i, invalid)
 		}
-		if truncated == 0 && !d.holeAfter(i) {
-			continue
+		if err := ifNotFull(l.saveIndexes(d.segs[i].base, &d.states[i], false)); err != nil {
+			return err
 		}
-		d.dropped += truncated
-		return d.dropAfter(i)
 	}
 	return nil
+}
+
+// endLogAt removes the invalid bytes at the end of segment i, and all later segments. Recovery removes data above the
+// log start offset nowhere else.
+func (d *loader) endLogAt(i int, invalid int64) error {
+	if err := d.protectFlushed(i, invalid); err != nil {
+		return err
+	}
+	if f := d.segs[i].file; invalid > 0 {
+		if err := f.Truncate(d.states[i].size); err != nil {
+			return err
+		}
+		if err := f.Sync(); err != nil {
+			return err
+		}
+	}
+	d.dropped += invalid
+	return d.dropAfter(i)
 }
 
 // holeAfter reports whether a crash lost the tail of segment i although the next segment reached the disk. Gaps below
 // the recovery point or the cleaner checkpoint come from compaction and are ignored.
 func (d *loader) holeAfter(i int) bool {
 	l := d.l
-	if i+1 >= len(d.segs) || l.o.RecoveryPoint < 0 {
+	if l.o.RecoveryPoint < 0 {
 		return false
 	}
 	next := d.segs[i+1].base
@@ -497,8 +511,8 @@ func (d *loader) holeAfter(i int) bool {
 	return err != nil || !overflows(d.states[i].end, b.LastOffset())
 }
 
-// recoverSegment validates segment i and rebuilds its indexes, epochs and producer state. It truncates after the last
-// valid batch and returns the number of bytes removed.
+// recoverSegment validates segment i and rebuilds its indexes, epochs and producer state. It returns the number of
+// bytes from the first invalid batch on.
 func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64, error) {
 	l, seg := d.l, d.segs[i]
 	st := emptyState(seg.base)
@@ -570,18 +584,7 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 	st.addTimeEntry(seg.base)
 	d.states[i] = st
 	d.lastMeta.offsetsWritten, d.lastMeta.timesWritten, d.lastMeta.txnsWritten = -1, -1, -1
-	if st.size == size {
-		return 0, nil
-	}
-	if max(*expected, l.o.LogStart) < l.o.RecoveryPoint { // a crash cannot tear flushed data
-		if err := d.protectFlushed(i, st.size, size, *expected); err != nil {
-			return 0, err
-		}
-	}
-	if err := seg.file.Truncate(st.size); err != nil {
-		return 0, err
-	}
-	return size - st.size, seg.file.Sync()
+	return size - st.size, nil
 }
 
 // scannedStep is the number of bytes between recovery progress updates.
@@ -641,6 +644,11 @@ func (d *loader) decideBounds() error {
 			return err
 		}
 		d.segs, d.states = []*segment{seg}, []segmentState{emptyState(base)}
+		if base > 0 { // the next checkpoint omits a log start offset that the file name implies
+			if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+				return err
+			}
+		}
 		d.created = true
 		d.lastMeta = activeMeta{firstTimestamp: record.NoTimestamp, allocated: l.config.Load().Preallocate}
 		l.leo = base
@@ -663,7 +671,8 @@ func (d *loader) decideBounds() error {
 		return err
 	}
 	// Lower stale checkpoints, or records appended at lost offsets would count as flushed, committed or compacted.
-	l.positionsUnsaved = point < l.o.RecoveryPoint || l.leo < l.o.HighWatermark
+	l.pointUnsaved = point < l.o.RecoveryPoint
+	l.positionsUnsaved = l.pointUnsaved || l.leo < l.o.HighWatermark
 	if l.leo < l.o.CleanedTo {
 		l.cleanedTo.Store(-1)
 		l.positionsUnsaved = true
@@ -690,7 +699,8 @@ func (d *loader) install() error {
 				len(l.active.offsets.Entries), len(l.active.times.Entries), len(l.active.txns)
 		}
 		var err error
-		if l.activeMeta.firstTimestamp, err = firstTimestamp(d.segs[last].file, l.active.size); err != nil {
+		l.activeMeta.firstTimestamp, err = firstTimestamp(d.segs[last].file, l.active.size)
+		if err != nil && !errors.Is(err, errTorn) { // a damaged header is for the scrub to repair
 			return err
 		}
 	}

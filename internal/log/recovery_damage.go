@@ -3,12 +3,16 @@ package log
 import (
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"math"
 
 	"github.com/stelelog/stele/internal/record"
 )
+
+// The CRC of a batch does not cover its base offset, length or leader epoch, so the bytes alone cannot tell damage from
+// a torn write or a compacted gap. The checkpointed recovery point can. It is raised only after a flush and lowered
+// before a truncation, so no crash leaves a log that ends below it; protectFlushed enforces that. The other checks in
+// this file only find the first batch that cannot be trusted.
 
 // DamagedFlushedError is the cause of the *CorruptError of a log that Options.LastCopy keeps from being truncated. Its
 // fields describe the log as it would be without the damage. LastEpoch is -1 if unknown.
@@ -18,7 +22,7 @@ type DamagedFlushedError struct {
 }
 
 func (*DamagedFlushedError) Error() string {
-	return "a flushed batch is damaged, and this may be the last copy of the records after it; the replica stays " +
+	return "a flushed batch is damaged or missing, and this may be the last copy of the log; the replica stays " +
 		"offline until another one leads; if none can, restore the file from a backup, or give up only that batch " +
 		"with stele log salvage"
 }
@@ -29,61 +33,72 @@ func IsDamagedFlushed(err error) bool {
 	return ok
 }
 
-// confirmEnd reports whether the end offset that findEnd read from the headers of the active segment i can be trusted. A
-// clean shutdown flushes the whole log, so the batches are checked only if it differs from the recovery point.
-func (d *loader) confirmEnd(i int) (bool, error) {
-	seg, st := d.segs[i], &d.states[i]
-	if point := d.l.o.RecoveryPoint; point <= 0 || point == st.end {
-		return true, nil
-	}
-	batches, next := &batchScanner{file: seg.file, end: st.size}, seg.base
-	if n := len(st.offsets.Entries); n > 1 { // from the last entry but one, so that the last batch has a predecessor
-		batches.pos, next = int64(st.offsets.Entries[n-2].Position), -1
-	}
-	for {
-		b, err := batches.next()
-		if err == io.EOF || errors.Is(err, errTorn) {
-			return err == io.EOF, nil
-		}
-		if err != nil || next >= 0 && b.BaseOffset() != next {
-			return false, err
-		}
-		next = b.NextOffset()
-	}
+// isCleanEnd reports whether the end offset in the headers of the active segment can be used without a scan. A clean
+// shutdown checkpoints the log end offset as the recovery point.
+func (d *loader) isCleanEnd(end int64) bool {
+	point := d.l.o.RecoveryPoint
+	return point <= 0 || point == end
 }
 
-// headerDamaged reports whether the base offset or leader epoch of b, which its CRC does not cover, is damaged. batches
-// has just read b from segment i; next and lastEpoch are those after the batch before it.
+// flushedBoundary returns the recovery point if a batch or segment must end exactly there, and otherwise -1. The log
+// start offset can raise it to the middle of a batch, and Kafka may compact the batch that ended there.
+func flushedBoundary(recoveryPoint, logStart, cleanedTo int64) int64 {
+	if logStart < recoveryPoint && cleanedTo <= recoveryPoint {
+		return recoveryPoint
+	}
+	return -1
+}
+
+// headerDamaged reports whether the base offset or leader epoch of b, which its CRC does not cover, may be damaged.
+// batches has just read b from segment i; next and lastEpoch are those after the batch before it.
 func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, next int64, lastEpoch int32) (bool, error) {
-	l := d.l
-	_, differs := epochDiffers(d.checkpoint, l.o.LogStart, b)
-	differs = differs && next < l.o.RecoveryPoint // the checkpoint is certain to cover only flushed batches
-	if !differs && b.BaseOffset() == next {
+	o := &d.l.o
+	flushed, afterGap := next < o.RecoveryPoint, b.BaseOffset() > next
+	if flushed && afterGap && i+1 < len(d.segs) && b.LastOffset() >= d.segs[i+1].base {
+		return true, nil
+	}
+	boundary := flushedBoundary(o.RecoveryPoint, o.LogStart, o.CleanedTo)
+	if raised, err := baseOffsetRaised(b, batches, next, boundary); raised || err != nil || !flushed {
+		return raised, err // the epoch checkpoint is certain to cover only flushed batches
+	}
+	following, err := batches.peek()
+	if err != nil {
+		return false, err
+	}
+	if (afterGap || d.l.config.Load().Cleanup.Compacts()) && stopsShort(b, following, boundary) {
+		return true, nil // b may have been lowered into a gap
+	}
+	_, differs := epochDiffers(d.checkpoint, o.LogStart, b)
+	return differs && epochStandsAlone(b, following, lastEpoch), nil
+}
+
+// stopsShort reports whether b ends below boundary, the result of flushedBoundary, although the following header, which
+// may be nil, is not that of a flushed batch after b. One of the two is damaged or missing.
+func stopsShort(b, following record.Batch, boundary int64) bool {
+	return b.NextOffset() < boundary &&
+		(following == nil || following.BaseOffset() < b.NextOffset() || following.BaseOffset() >= boundary)
+}
+
+// baseOffsetRaised reports whether the gap between next and b, which batches has just read, is due to a damaged base
+// offset rather than to compaction. That shows if b skips boundary, the result of flushedBoundary, or overlaps an intact
+// batch after it.
+func baseOffsetRaised(b record.Batch, batches *batchScanner, next, boundary int64) (bool, error) {
+	if b.BaseOffset() <= next {
 		return false, nil
 	}
-	if i+1 < len(d.segs) && next < l.o.RecoveryPoint && b.BaseOffset() >= d.segs[i+1].base {
+	if next < boundary && boundary < b.NextOffset() {
 		return true, nil
 	}
 	following, err := batches.peek()
-	flushed := int64(-1)
-	if i+1 == len(d.segs) && l.o.LogStart < l.o.RecoveryPoint {
-		flushed = l.o.RecoveryPoint
+	if following == nil || following.BaseOffset() <= next+int64(b.LastOffsetDelta()) ||
+		following.BaseOffset() >= b.NextOffset() {
+		return false, err
 	}
-	return jumps(b, following, next, flushed) || differs && epochStandsAlone(b, following, lastEpoch), err
-}
-
-// jumps reports whether the gap between next and b is due to a damaged base offset rather than to compaction. That shows
-// if b overlaps the following header, which may be nil, or if no batch ends at flushed. flushed is the recovery point in
-// the active segment, where it is the end of a batch, and otherwise -1.
-func jumps(b, following record.Batch, next, flushed int64) bool {
-	if b.BaseOffset() <= next {
-		return false
+	// A torn header can have any base offset.
+	if _, err = (&batchScanner{file: batches.file, pos: batches.pos, end: batches.end}).next(); errors.Is(err, errTorn) {
+		return false, nil
 	}
-	if following == nil {
-		return next < flushed && b.NextOffset() != flushed
-	}
-	return next < flushed && flushed < b.NextOffset() ||
-		next+int64(b.LastOffsetDelta()) < following.BaseOffset() && following.BaseOffset() < b.NextOffset()
+	return err == nil, err
 }
 
 // epochStandsAlone reports whether neither neighbour of b has its leader epoch. If the epoch checkpoint disagrees with
@@ -93,29 +108,34 @@ func epochStandsAlone(b, following record.Batch, lastEpoch int32) bool {
 	return e != lastEpoch && (following == nil || following.PartitionLeaderEpoch() != e)
 }
 
-// protectFlushed is called before recovery truncates segment i at damage in flushed data, at position pos of size bytes
-// and at offset. It fails if the log may be the last copy, and otherwise keeps copies of the segments.
-func (d *loader) protectFlushed(i int, pos, size, offset int64) error {
-	if !d.l.o.LastCopy {
+// protectFlushed is called before recovery ends the log after the valid batches of segment i, which invalid more bytes
+// follow. The log may have no segment. An end below the recovery point is damage, whatever its cause: protectFlushed
+// then fails if the log may be the last copy, and otherwise keeps copies of the segments that will lose bytes.
+func (d *loader) protectFlushed(i int, invalid int64) error {
+	l := d.l
+	base := max(l.o.LogStart, 0)
+	valid := emptyState(base)
+	if i < len(d.segs) {
+		base, valid = d.segs[i].base, d.states[i]
+	}
+	switch {
+	case max(valid.end, l.o.LogStart) >= l.o.RecoveryPoint:
+		return nil
+	case !l.o.LastCopy && invalid == 0 && i+1 >= len(d.segs):
+		return nil
+	case !l.o.LastCopy:
 		return d.keepCopies(i)
 	}
-	end, lastEpoch, err := d.lastIntact(i, pos, offset)
+	end, lastEpoch, err := d.lastIntact(i, valid.size, valid.end)
 	if err != nil {
 		return err
 	}
-	if end == offset && i+1 == len(d.segs) {
-		if short, err := d.endsInside(i, pos, size, offset); err != nil {
-			return err
-		} else if short {
-			return d.keepCopies(i)
-		}
-	}
-	end = max(end, d.l.o.RecoveryPoint)
-	if e, ok := d.l.epochs.ForOffset(end - 1); ok {
+	end = max(end, l.o.RecoveryPoint)
+	if e, ok := l.epochs.ForOffset(end - 1); ok {
 		lastEpoch = max(lastEpoch, e)
 	}
 	return &CorruptError{
-		Dir: d.l.o.Dir, Segment: logName(d.segs[i].base), Offset: offset, Err: &DamagedFlushedError{end, lastEpoch},
+		Dir: l.o.Dir, Segment: logName(base), Offset: valid.end, Err: &DamagedFlushedError{end, lastEpoch},
 	}
 }
 
@@ -149,23 +169,6 @@ func (d *loader) lastIntact(i int, pos, offset int64) (end int64, lastEpoch int3
 		}
 	}
 	return end, lastEpoch, nil
-}
-
-// endsInside reports whether segment i ends inside the batch at pos, as a backup of a running node may. Like a log that
-// ends at an earlier batch, it holds nothing that could be saved.
-func (d *loader) endsInside(i int, pos, size, offset int64) (bool, error) {
-	f := d.segs[i].file
-	h, err := (&batchScanner{file: f, pos: pos, end: size}).peek()
-	if err != nil || h == nil {
-		return true, err
-	}
-	if h.BaseOffset() != offset || h.Magic() != record.Magic || int64(h.Length()) <= size-pos {
-		return false, nil
-	}
-	// The batch is complete if only its length, which the CRC does not cover, is damaged.
-	crc := crc32.New(castagnoli)
-	_, err = io.Copy(crc, io.NewSectionReader(f, pos+crcStart, size-pos-crcStart))
-	return crc.Sum32() != h.CRC(), err
 }
 
 // keepCopies durably copies the segments from index i on, which recovery is about to truncate or delete.

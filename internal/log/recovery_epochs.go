@@ -53,20 +53,23 @@ func (d *loader) coverEpochs() error {
 	for ; err == nil && b.LastOffset() < l.loadStart; b, err = r.header(pos) {
 		pos += int64(b.Length())
 	}
-	if err == io.EOF {
+	if err == io.EOF || errors.Is(err, errTorn) { // a damaged header is for the scrub to repair
 		return nil
 	}
 	if err != nil {
-		return unreadable(l.o.Dir, d.segs[i], pos, err)
+		return err
 	}
 	first := max(b.BaseOffset(), l.loadStart)
 	if e, ok := l.epochs.ForOffset(first); b.PartitionLeaderEpoch() < 0 || ok && e == b.PartitionLeaderEpoch() {
 		return nil
 	}
-	// If the epochs decrease after the batch, its header is damaged, which is for the scrub to repair.
-	e := b.PartitionLeaderEpoch()
-	if following, err := r.header(pos + int64(b.Length())); err == nil && following.PartitionLeaderEpoch() < e {
-		if _, covered := l.epochs.ForOffset(first); covered {
+	// Unless the following batch contradicts the cache too, it is the header that is damaged.
+	if _, covered := l.epochs.ForOffset(first); covered {
+		following, err := r.header(pos + int64(b.Length()))
+		if err != nil {
+			return nil
+		}
+		if _, differs := epochDiffers(l.epochs, l.loadStart, following); !differs {
 			return nil
 		}
 	}

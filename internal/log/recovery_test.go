@@ -70,7 +70,8 @@ func TestS057_recovery_table(t *testing.T) {
 		}, 250, -1, true, 250, 250, 0, true, 3, 1},
 		{"log start above the end", nil, 200, 260, false, 260, 200, 260, false, 1, 1},
 		{"log start 120", nil, 200, 120, false, 250, 200, 120, false, 3, 1},
-		{"clean", nil, 200, -1, true, 250, 250, 0, false, 3, 0},
+		{"clean", nil, 250, -1, true, 250, 250, 0, false, 3, 0},
+		{"clean, but not at the recovery point", nil, 200, -1, true, 250, 200, 0, false, 3, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

@@ -34,11 +34,11 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 	from := l.logStart
 	l.logStart = offset
 	l.hw = max(l.hw, offset)
-	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), offset))
 	if truncated := l.epochs.TruncateFromStart(offset); !truncated.Equal(l.epochs) {
 		l.epochs, l.epochsStale = truncated, true
 	}
 	l.publish()
+	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), offset)) // after publish; see Dirs.writePositions
 	l.event(Event{Kind: EventLogStartMoved, From: from, To: offset, Cause: reason})
 }
 

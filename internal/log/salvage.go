@@ -27,14 +27,14 @@ type Loss struct {
 	Bytes    int64
 	// Notes describe the transactions that were open at these offsets, unless they are known to be unaffected.
 	Notes []string
-	// Original is the name of the copy of the damaged segment. It is empty in a dry run.
+	// Original is the name of the copy of the damaged segment. It is empty in a dry run, or if the file was missing.
 	Original string
 }
 
-// Salvage finds the damaged batches in the flushed part of a closed partition directory. If execute is set, it replaces
-// them with batches without records and keeps a copy of each damaged segment. All other records keep their offsets and
-// leader epochs, and the log end offset does not decrease. Transaction markers among the damaged batches are restored
-// from the transaction indexes and producer snapshots. An interrupted call can be repeated.
+// Salvage finds the damaged or missing batches in the flushed part of a closed partition directory. If execute is set,
+// it replaces them with batches without records and keeps a copy of each damaged segment. All other records keep their
+// offsets and leader epochs, and the log ends at or above its recovery point. Transaction markers among the damaged
+// batches are restored from the transaction indexes and producer snapshots. An interrupted call can be repeated.
 func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, error) {
 	s := &salvage{fs: fsys, dir: dir, lastEpoch: record.NoLeaderEpoch, doubts: map[int64]doubt{}}
 	if err := s.readEvidence(execute); err != nil {
@@ -48,6 +48,7 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 		}
 	}
 	s.settleAll()
+	lostTail := max(s.next, s.logStart) < s.flushed // no segment is left that can hold these offsets
 	var losses []Loss
 	for _, base := range s.bases {
 		holes := slices.DeleteFunc(slices.Clone(s.holes), func(h *hole) bool { return h.Segment != logName(base) })
@@ -63,7 +64,15 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 			losses = append(losses, h.Loss)
 		}
 	}
-	return losses, nil
+	if !lostTail {
+		return losses, nil
+	}
+	if execute {
+		if err := vfs.WriteFileAtomic(fsys, s.path(logName(s.flushed)), nil); err != nil {
+			return losses, err
+		}
+	}
+	return append(losses, Loss{Segment: logName(s.flushed), From: max(s.next, s.logStart), To: s.flushed}), nil
 }
 
 // salvage is the state of one Salvage call.
@@ -72,6 +81,7 @@ type salvage struct {
 	dir               string
 	bases             []int64
 	logStart, flushed int64
+	cleanedTo         int64
 	epochs            epoch.Cache
 	// The transaction indexes and the newest flushed snapshot were written from intact batches.
 	aborted    map[int64][]index.TxnEntry // by producer
@@ -107,10 +117,12 @@ func (s *salvage) readEvidence(execute bool) error {
 	if !ok {
 		return fmt.Errorf("%s is not a partition directory", s.dir)
 	}
-	for name, offset := range map[string]*int64{LogStartCheckpoint: &s.logStart, RecoveryPointCheckpoint: &s.flushed} {
+	for name, offset := range map[string]*int64{
+		LogStartCheckpoint: &s.logStart, RecoveryPointCheckpoint: &s.flushed, CleanerCheckpoint: &s.cleanedTo,
+	} {
 		path := filepath.Join(filepath.Dir(s.dir), name)
 		data, err := vfs.ReadFile(s.fs, path)
-		if isNotExist(err) && name == LogStartCheckpoint {
+		if isNotExist(err) && name != RecoveryPointCheckpoint {
 			continue
 		}
 		if err != nil {
@@ -224,6 +236,11 @@ func (s *salvage) scan(i int) (done bool, err error) {
 			s.intact(b)
 			continue
 		case err == io.EOF:
+			// Compaction can remove the end of a sealed segment; see loader.holeAfter.
+			sealed := i+1 < len(s.bases) && s.bases[i+1] <= max(s.flushed, s.cleanedTo)
+			if to := min(limit, s.flushed); !sealed && max(s.next, s.logStart) < to {
+				s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to}, pos: pos})
+			}
 			return false, nil
 		case !errors.Is(err, errTorn):
 			return false, err
@@ -248,13 +265,14 @@ func (s *salvage) checkOrder(b record.Batch, batches *batchScanner, limit int64)
 	if err != nil {
 		return err
 	}
-	end := int64(-1)
-	if b.BaseOffset() >= s.bases[len(s.bases)-1] && s.logStart < s.flushed {
-		end = s.flushed
+	boundary := flushedBoundary(s.flushed, s.logStart, s.cleanedTo)
+	raised, err := baseOffsetRaised(b, batches, s.next, boundary)
+	if err != nil {
+		return err
 	}
 	_, differs := epochDiffers(s.epochs, s.logStart, b)
 	if b.BaseOffset() < s.next || b.BaseOffset() >= limit || b.LastOffset() >= limit ||
-		jumps(b, following, s.next, end) || differs && epochStandsAlone(b, following, s.lastEpoch) {
+		raised || differs && (epochStandsAlone(b, following, s.lastEpoch) || stopsShort(b, following, boundary)) {
 		return errTorn
 	}
 	return nil

@@ -101,69 +101,6 @@ func TestRecoveryTruncatesAtADamagedBaseOffset(t *testing.T) {
 	}
 }
 
-func TestRecoveryOfTheLastCopyTruncatesATornTail(t *testing.T) {
-	t.Parallel()
-	x := newReplica(t, 0).crash(vfs.LoseNothing, 0)
-	x.put(logName(12), x.file(logName(12))[:3*replicaBatch+70]) // as in a backup of a running node
-	if x.open(recoverFrom(24), lastCopy); x.leo() != 21 {
-		t.Errorf("the log ends at %d", x.leo())
-	}
-}
-
-// A clean start reads only the last headers and the first, and must not take its offsets or epochs from damage in them.
-func TestACleanStartKeepsItsEndOffsetAndEpochsDespiteADamagedHeader(t *testing.T) {
-	t.Parallel()
-	closed := newReplica(t, 3).close()
-	for _, place := range [][2]int{{0, 0}, {0, 3 * replicaBatch}, {12, 3 * replicaBatch}} {
-		base, at := int64(place[0]), place[1]
-		for bit := range 8 * record.HeaderSize {
-			x := closed.fork(vfs.LoseNothing, 0)
-			if x.flip(base, at+bit/8, 1<<(bit%8)); bit%2 == 0 {
-				x.remove(indexName(base))
-			}
-			o := x.options()
-			o.RecoveryPoint, o.Clean, o.LastCopy = 24, true, true
-			l, err := Open(o)
-			if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
-				continue
-			} else if err != nil {
-				t.Fatal(err)
-			}
-			v := l.View()
-			if latest, _ := v.Epochs.Latest(); v.EndOffset != 24 || latest.Epoch != 3 {
-				t.Errorf("bit %d of segment %d: end offset %d, epochs %v", bit, base, v.EndOffset, v.Epochs)
-			}
-			v.Release()
-		}
-	}
-}
-
-func TestRecoveryTellsADamagedBaseOffsetFromACompactedGap(t *testing.T) {
-	t.Parallel()
-	x := newTester(t, DefaultConfig()).open()
-	for _, base := range []int64{5, 20, 40} {
-		b := batch(3, 4, ts0)
-		b.SetBaseOffset(base)
-		b.SetPartitionLeaderEpoch(0)
-		if _, err := x.log.AppendAsFollower(b, 0); err != nil {
-			t.Fatal(err)
-		}
-	}
-	x.commit()
-	for i := range 3 {
-		y := x.fork(vfs.LoseNothing, 0)
-		y.flip(0, i*replicaBatch+6, 1)
-		o := y.options()
-		o.RecoveryPoint, o.LastCopy = 43, true
-		if _, err := Open(o); !IsDamagedFlushed(err) {
-			t.Errorf("batch %d: %v", i, err)
-		}
-	}
-	if x.crash(vfs.LoseNothing, 0).open(recoverFrom(43), lastCopy); x.leo() != 43 {
-		t.Errorf("the undamaged log ends at %d", x.leo())
-	}
-}
-
 func TestRecoveryOfTheLastCopyReportsWhereItEnds(t *testing.T) {
 	t.Parallel()
 	for name, pos := range map[string]int{"a record": 70, "the last length": 3*replicaBatch + 9} {

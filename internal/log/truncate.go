@@ -14,9 +14,9 @@ import (
 
 // TruncateTo durably truncates the log to offset, rounded down to the end of a batch. Below the first segment it
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
-// it only drops epochs without records. Existing views are unaffected; protecting them needs disk space, so on a full
-// disk it may change nothing and return an error for which IsFull is true. It also changes nothing, and returns
-// *InsideDamageError, if offset is inside a run of damaged batches.
+// it only drops epochs without records. Existing views are unaffected. Protecting them and lowering the recovery point
+// need disk space, so on a full disk it may remove nothing and return an error for which IsFull is true. It also changes
+// nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	err := l.truncateTo(offset, reason, false)
 	if err == errNotContiguous {
@@ -100,6 +100,9 @@ func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 	if err != nil {
 		return err
 	}
+	if err := l.lowerRecoveryPoint(end); err != nil {
+		return err
+	}
 	// Copy before changing anything, so that a full disk only delays the truncation until the readers have finished.
 	copied := l.hasReaders(seg)
 	if copied {
@@ -124,6 +127,19 @@ func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 		return err
 	}
 	return l.afterTruncation()
+}
+
+// lowerRecoveryPoint durably lowers the recovery point to at most offset. It must precede the removal of the records
+// from offset on, because Open takes a log that ends below its recovery point as damaged.
+func (l *Log) lowerRecoveryPoint(offset int64) error {
+	if l.recoveryPoint.Load() > offset {
+		l.recoveryPoint.Store(offset)
+		l.positionsUnsaved, l.pointUnsaved = true, true
+	}
+	if !l.pointUnsaved {
+		return nil
+	}
+	return l.savePositionsDue()
 }
 
 // errNotContiguous means that the batch headers around a truncation offset are damaged, or compaction has left a gap.
@@ -294,7 +310,7 @@ func copyFile(fsys vfs.FS, f vfs.File, size int64, path string) error {
 	return out.Close()
 }
 
-// afterTruncation rewinds the recovery point, producer state, snapshots and indexes to the new log end offset.
+// afterTruncation rewinds the producer state, snapshots and indexes to the new log end offset.
 func (l *Log) afterTruncation() error {
 	if err := l.removeSnapshotsAbove(l.leo); err != nil {
 		return err
@@ -310,10 +326,6 @@ func (l *Log) afterTruncation() error {
 		return err
 	}
 	l.producers.Replicated(l.hw)
-	if l.recoveryPoint.Load() > l.leo {
-		l.recoveryPoint.Store(l.leo)
-		l.positionsUnsaved = true
-	}
 	if err := l.writeIndexes(true); err != nil {
 		l.reportIndexError(err)
 	}
@@ -332,11 +344,12 @@ func (l *Log) savePositionsDue() error {
 			return l.diskError("write checkpoints", err)
 		}
 	}
-	l.positionsUnsaved = false
+	l.positionsUnsaved, l.pointUnsaved = false, false
 	return nil
 }
 
-// TruncateFullyAndStartAt deletes all data and restarts the log at offset, which may exceed the log end offset.
+// TruncateFullyAndStartAt deletes all data and restarts the log at offset, which may exceed the log end offset. On a
+// full disk it may remove nothing and return an error for which IsFull is true.
 func (l *Log) TruncateFullyAndStartAt(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -361,6 +374,9 @@ func (l *Log) startAt(offset int64, reason string) error {
 // dropAll replaces the log with an empty one that continues r, which may be empty too.
 func (l *Log) dropAll(r Remote, producers producer.Table) error {
 	offset := r.End
+	if err := l.lowerRecoveryPoint(0); err != nil { // a crash can leave any prefix of the log, or no segment
+		return err
+	}
 	l.truncations++
 	l.cleanedTo.Store(-1)
 	if err := l.retireSegments(l.list.segs, true); err != nil {
@@ -381,10 +397,10 @@ func (l *Log) dropAll(r Remote, producers producer.Table) error {
 	l.logStart, l.leo, l.hw, l.heldFrom = r.Start, offset, offset, -1
 	l.epochs, l.epochsStale = r.Epochs, true
 	l.producers = producers
-	l.recoveryPoint.Store(offset)
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 		return err
 	}
+	l.recoveryPoint.Store(offset)
 	l.dirSynced = l.dirChanges
 	if err := ifNotFull(l.persistEpochs()); err != nil { // on a full disk the next append retries
 		return err

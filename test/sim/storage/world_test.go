@@ -71,7 +71,7 @@ func judge(parts []*part) func(kafka.TopicPartition, [16]byte) log.Verdict {
 	return func(tp kafka.TopicPartition, id [16]byte) log.Verdict {
 		for _, p := range parts {
 			if p.tp == tp && !p.deleted {
-				return log.Verdict{Keep: id == p.id, Config: p.cfg, Reason: "topic id", TopicID: p.id}
+				return log.Verdict{Keep: id == p.id, Config: p.cfg, Reason: "topic id", TopicID: p.id, LastCopy: true}
 			}
 		}
 		return log.Verdict{Reason: "not ours"}
