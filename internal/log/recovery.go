@@ -353,7 +353,7 @@ func (d *loader) rebuild(i int, indexes, txns bool) (whole bool, err error) {
 			return false, err
 		}
 		if !whole {
-			st.size = size
+			st.size, st.partial = size, true
 		}
 	}
 	if txns && whole {

@@ -96,8 +96,12 @@ func (l *Log) stateOf(i int) *segmentState {
 	return &l.list.segs[i].sealed
 }
 
-// retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none.
+// retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none. A segment
+// whose timestamps are not all known expires no earlier than the next one.
 func (l *Log) retentionTimestamp(i int) int64 {
+	if st := l.stateOf(i); st.partial && i+1 < len(l.list.segs) {
+		return max(st.maxTimestamp.timestamp, l.retentionTimestamp(i+1))
+	}
 	if t := l.stateOf(i).maxTimestamp.timestamp; t >= 0 {
 		return t
 	}

@@ -320,3 +320,26 @@ func TestRetentionFreesSpaceOnAFullDisk(t *testing.T) {
 		t.Errorf("next append at %d", info.BaseOffset)
 	}
 }
+
+func TestADamagedHeaderDoesNotMakeASegmentExpireEarly(t *testing.T) {
+	t.Parallel()
+	const size = 200
+	x := newTester(t, Config{SegmentBytes: 3 * size, RetentionMs: 1000, TimestampBeforeMaxMs: 1 << 60})
+	x.now = time.UnixMilli(5100)
+	x.open()
+	for _, timestamp := range []int64{10, 20, 5000, 5050} {
+		x.append(exactly(size, timestamp))
+	}
+	x.close().flip(0, size+8, 0x80) // the length of the second batch
+	for range 2 {                   // the first start saves incomplete indexes
+		x.open(clean, recoverFrom(4)).log.SetHighWatermark(4)
+		if n := must(x.log.Retain(x.now)); n != 0 {
+			t.Fatalf("%d segments were deleted 100 ms after their last record", n)
+		}
+		x.close()
+	}
+	x.open(clean, recoverFrom(4)).log.SetHighWatermark(4)
+	if n := must(x.log.Retain(time.UnixMilli(7000))); n != 2 {
+		t.Errorf("%d segments were deleted after all records had expired, want 2", n)
+	}
+}

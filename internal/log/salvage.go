@@ -101,6 +101,8 @@ type hole struct {
 	pos, timestamp int64
 	epoch          int32 // of the batch before it
 	markers        map[int64]record.EndTxnMarker
+	// missing is set if the bytes are gone rather than damaged. A transaction index may be gone with them.
+	missing bool
 }
 
 // doubt is a transaction that was open at a hole, and whose marker has not been seen since.
@@ -239,7 +241,7 @@ func (s *salvage) scan(i int) (done bool, err error) {
 			// Compaction can remove the end of a sealed segment; see loader.holeAfter.
 			sealed := i+1 < len(s.bases) && s.bases[i+1] <= max(s.flushed, s.cleanedTo)
 			if to := min(limit, s.flushed); !sealed && max(s.next, s.logStart) < to {
-				s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to}, pos: pos})
+				s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to}, pos: pos, missing: true})
 			}
 			return false, nil
 		case !errors.Is(err, errTorn):
@@ -408,7 +410,7 @@ func (s *salvage) closeTransaction(st producer.State) {
 // because they do not list it. Otherwise it is aborted, so that no aborted record can become visible.
 func (s *salvage) settle(d doubt) {
 	delete(s.doubts, d.state.ID)
-	commit := d.hole.To <= s.snapshotAt
+	commit := d.hole.To <= s.snapshotAt && !d.hole.missing
 	for _, h := range append(d.earlier, d.hole) {
 		offset, ok := h.freeOffset(d.state.ID)
 		if !ok {

@@ -257,3 +257,23 @@ func TestAnInterruptedSalvageCanBeRepeated(t *testing.T) {
 		}
 	}
 }
+
+// The marker and the transaction index are lost with the segment, while the snapshot shows no open transaction.
+func TestSalvageOfAMissingSegmentDoesNotCommitAnAbortedTransaction(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, Config{SegmentBytes: 100, TimestampBeforeMaxMs: 1 << 60}).open()
+	x.append(idempotent(7, 0, 0, 2, true))
+	x.end(marker(7, 0, false, 0))
+	s := &stoppedLog{tester: x.commit().close(), flushed: 3, clean: true}
+	x.remove(logName(2))
+	if err := s.reopen(x, true); !IsDamagedFlushed(err) {
+		t.Fatal(err)
+	}
+	losses := x.salvage(3, true)
+	if err := s.reopen(x, true); err != nil {
+		t.Fatal(err)
+	}
+	if got := x.committed(); len(got) > 0 || !strings.Contains(fmt.Sprint(losses), "may have been committed") {
+		t.Errorf("read_committed delivers %v after salvaging %v", got, losses)
+	}
+}

@@ -156,6 +156,8 @@ type segmentState struct {
 	offsets      index.Offsets
 	times        index.Times
 	txns         []index.TxnEntry
+	// partial is set if a damaged header stopped the rebuild of the indexes, so that maxTimestamp may be too low.
+	partial bool
 }
 
 // segment is one .log file. It is closed when neither the log nor a view refers to it.
