@@ -168,8 +168,9 @@ func (p *Partition) Abandon(member string, acquired []Range) {
 	for _, a := range acquired {
 		p.update(a.First, a.Last, func(r *Run) {
 			if r.State == Acquired && r.Member == member && r.Count == a.Count {
-				r.unlock(Available)
-				r.Count--
+				if r.unlock(Available); r.Count < p.Limits.DeliveryCount { // otherwise lock may not have raised it
+					r.Count--
+				}
 			}
 		})
 	}

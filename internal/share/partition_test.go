@@ -175,6 +175,16 @@ func TestAbandonedAcquisitionIsNotADeliveryAttempt(t *testing.T) {
 	}
 }
 
+// The coordinator would prefer the stored state to an acknowledgement with a lower count.
+func TestAbandonKeepsACountAboveALoweredLimit(t *testing.T) {
+	t.Parallel()
+	p := NewPartition(&State{Ranges: []Range{{0, 0, Available, modelLimits.DeliveryCount + 1}}}, modelLimits)
+	p.Abandon("a", p.Acquire(time.Unix(1, 0), Claim{Member: "a", MaxRecords: 5}, 0, []LogBatch{{}}))
+	if got := p.Runs()[0].Count; got != modelLimits.DeliveryCount+1 {
+		t.Errorf("the delivery count fell to %d", got)
+	}
+}
+
 // Kafka does not store acquisitions, so the state that it leaves has holes.
 func TestOffsetsBetweenStoredRangesAreDelivered(t *testing.T) {
 	t.Parallel()

@@ -122,6 +122,21 @@ func TestReadTruncatesTheStateAtTheDivergence(t *testing.T) {
 	}
 }
 
+// Once retention has deleted all records, the stored epoch history begins at the start offset.
+func TestReadTruncatesTheStateOfAnEmptiedLog(t *testing.T) {
+	t.Parallel()
+	for want, log := range map[string][]int64{"1000 []": {6, 1000}, "800 []": {4, 0, 7, 800}, "0 []": {7, 0}} {
+		f := newFixture(t)
+		f.read(5, 1000)
+		if err := f.write(5, 1000); err != nil {
+			t.Fatal(err)
+		}
+		if got := f.read(log...); got != want {
+			t.Errorf("epochs %v: %s, want %s", log, got, want)
+		}
+	}
+}
+
 func TestStaleWritersAreFenced(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

@@ -168,13 +168,13 @@ func (s *State) divergence(log epoch.Cache) int64 {
 		return end // a Kafka broker has led the partition since the history was stored
 	}
 	for _, e := range slices.Backward(s.Epochs) {
-		if e.StartOffset >= end {
-			continue
-		}
 		found, foundEnd := log.EndOffsetFor(e.Epoch, math.MaxInt64)
 		switch {
 		case found < 0:
 			return end
+		case e.StartOffset >= end: // no delivered record has this epoch, but it may be the only one stored
+			end = min(end, foundEnd)
+			continue
 		case found == e.Epoch:
 			return min(end, foundEnd) // both logs have this epoch, so they agree below its end (P4)
 		}
