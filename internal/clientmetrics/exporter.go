@@ -117,6 +117,13 @@ func (e *Exporter) accepts(address string) bool {
 	return e.fits(address, minPushBytes)
 }
 
+// drop counts a push that was discarded before it was queued.
+func (e *Exporter) drop() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.stats.Dropped++
+}
+
 func (e *Exporter) fits(address string, size int) bool {
 	ok := e.bytes+size <= queueBytes && e.byAddress[address] < addressBytes
 	if !ok {

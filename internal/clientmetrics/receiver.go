@@ -142,7 +142,8 @@ func (r *Receiver) Push(c Client, p Push) error {
 	select {
 	case r.decoding <- struct{}{}:
 	case <-time.After(maxDecodeWait):
-		return nil // dropped, because the connection also carries the client's records
+		r.opts.Exporter.drop() // the connection also carries the client's records
+		return nil
 	}
 	defer func() { <-r.decoding }()
 	limit := min(expansion*int64(r.opts.MaxBytes), queueBytes/2)

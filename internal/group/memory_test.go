@@ -48,6 +48,7 @@ func (r *rig) checkHeld() {
 		}
 	}
 	for _, g := range r.s.soft.streams {
+		want += int64(g.admitted) * heldTaskSize
 		for _, m := range g.members {
 			want += m.counted
 		}

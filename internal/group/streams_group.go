@@ -1,7 +1,7 @@
 package group
 
 import (
-	"hash/crc32"
+	"hash/fnv"
 	"slices"
 	"time"
 
@@ -120,7 +120,9 @@ func endpointSum(m *StreamsMemberValue, current *StreamsCurrentValue) uint32 {
 	if m == nil || m.Endpoint == nil || current == nil {
 		return 0
 	}
-	return crc32.ChecksumIEEE(codec.Append(codec.Append(nil, m.Endpoint, 0), new(current.assigned()), 0))
+	h := fnv.New32a() // a CRC is linear, so the sum would collide too often when members swap tasks
+	_, _ = h.Write(codec.Append(codec.Append(nil, m.Endpoint, 0), new(current.assigned()), 0))
+	return h.Sum32()
 }
 
 // heldTaskSize is the estimated size of a task in a current assignment and in streamsGroup.holders.
@@ -260,8 +262,15 @@ type softStreams struct {
 	members    map[string]*softStreamsMember
 	layout     *layout
 	delayUntil time.Time // end of the initial rebalance delay
-	admitted   int       // tasks of the last assignment, which can be reassigned even if memory is short
+	admitted   int       // tasks that memory is reserved for, which can be reassigned even if it is short
 	shutdownBy string    // the member that has asked all others to shut down
+}
+
+// reserve sets the number of tasks that memory is reserved for. Members take the tasks of an assignment in later
+// heartbeats, which cannot be rejected.
+func (sg StreamsGroups) reserve(soft *softStreams, tasks int) {
+	sg.s.held.Add(int64(tasks-soft.admitted) * heldTaskSize)
+	soft.admitted = tasks
 }
 
 // A softStreamsMember outlives its member by up to a session, in case the removal is reverted.
@@ -315,6 +324,7 @@ func (sg StreamsGroups) loaded(now time.Time) {
 
 func (sg StreamsGroups) unload() {
 	for _, soft := range sg.s.soft.streams {
+		sg.reserve(soft, 0)
 		for _, m := range soft.members {
 			sg.s.held.Add(-m.counted)
 		}
@@ -351,6 +361,7 @@ func (sg StreamsGroups) expireSession(now time.Time, id, member string, fx *Effe
 	sg.s.soft.timers.stop(&soft.members[member].revocation)
 	sg.s.held.Add(-soft.members[member].counted)
 	if delete(soft.members, member); len(soft.members) == 0 {
+		sg.reserve(soft, 0)
 		delete(sg.s.soft.streams, id)
 	}
 }

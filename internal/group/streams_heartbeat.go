@@ -49,10 +49,7 @@ func tooLongForKafka(s string) bool { return len(s) > math.MaxInt16 }
 func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *StreamsTopologyValue) error {
 	bad := func(reason string) error { return &InvalidRequestError{Reason: reason} }
 	joins := req.MemberEpoch == 0
-	texts := []string{req.Group, req.MemberID, deref(req.InstanceID), deref(req.RackID), deref(req.ProcessID)}
-	for _, tag := range req.ClientTags {
-		texts = append(texts, tag.Key, tag.Value)
-	}
+	texts := []string{req.Group, req.MemberID, deref(req.InstanceID), deref(req.RackID)}
 	switch {
 	case req.MemberID == "":
 		return bad("MemberId can't be empty.")
@@ -84,11 +81,16 @@ func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *
 	return nil
 }
 
-// maxNameBytes bounds subtopology ids, which are hashed for every task, and host names, which every member receives.
+// maxNameBytes bounds subtopology ids, process ids and client tags, which are compared for every task, and host names,
+// which every member receives.
 const maxNameBytes = 255
 
 func hasLongName(req *kmsg.StreamsGroupHeartbeatRequest) bool {
 	return req.UserEndpoint != nil && len(req.UserEndpoint.Host) > maxNameBytes ||
+		len(deref(req.ProcessID)) > maxNameBytes ||
+		slices.ContainsFunc(req.ClientTags, func(t kmsg.StreamsGroupHeartbeatRequestClientTag) bool {
+			return max(len(t.Key), len(t.Value)) > maxNameBytes
+		}) ||
 		slices.ContainsFunc(slices.Concat(req.ActiveTasks, req.StandbyTasks, req.WarmupTasks),
 			func(t kmsg.TaskIDs) bool { return len(t.SubtopologyID) > maxNameBytes }) ||
 		slices.ContainsFunc(slices.Concat(req.TaskOffsets, req.TaskEndOffsets),
@@ -368,7 +370,8 @@ func (b *streamsHeartbeat) run() {
 		// An error would end a running application, which can keep its old assignment instead.
 		b.status(statusAssignmentDelayed, "The coordinator has no memory for these tasks; raise group.coordinator.max.bytes.")
 	} else if epoch > target.Epoch {
-		target.Epoch, tasks, b.soft.admitted = epoch, b.assign(epoch, settings), b.layout.taskCount()
+		target.Epoch, tasks = epoch, b.assign(epoch, settings)
+		b.reserve(b.soft, b.layout.taskCount())
 	}
 	next := b.reconcile(target.Epoch, tasks)
 	if next.State == tasksUnreleased || len(b.layout.missing) > 0 {

@@ -286,6 +286,58 @@ func TestStreamsTasksWaitForMemory(t *testing.T) {
 	}
 }
 
+// Members take their tasks in later heartbeats, which are not checked against the limit.
+func TestStreamsAssignmentReservesMemoryForAllTasks(t *testing.T) {
+	t.Parallel()
+	memory := &shard.Memory{Max: 1 << 30}
+	r, threads := streamsRig(Config{Memory: memory}, 10, func() bool { return false })
+	r.setTopics([]string{"in:5000"})
+	r.s.config.StreamsSettings = func(*metadata.Image, string) StreamsSettings {
+		return StreamsSettings{ConsumerSettings: defaultConsumerSettings, InitialDelay: time.Second}
+	}
+	topology := []requestSubtopology{{SourceTopics: []string{"in"}}}
+	for _, c := range threads {
+		c.heartbeat(r, topology)
+	}
+	before := memory.Bytes()
+	r.now = r.now.Add(time.Second)
+	if threads[0].heartbeat(r, topology); memory.Bytes()-before < 5000*heldTaskSize {
+		t.Errorf("%d bytes are charged for 5000 tasks", memory.Bytes()-before)
+	}
+	for range 3 * len(threads) {
+		r.now = r.now.Add(time.Minute)
+		r.apply(r.s.Tick(r.now))
+	}
+	if memory.Bytes() > before {
+		t.Errorf("%d bytes are charged after all sessions have expired, and %d before the assignment",
+			memory.Bytes(), before)
+	}
+}
+
+// For this topology, Kafka's coordinator creates "grouped" with 4 partitions and the classic protocol with 8.
+func TestExistingRepartitionTopicMayFollowAnySource(t *testing.T) {
+	t.Parallel()
+	topology := &StreamsTopologyValue{Subtopologies: []Subtopology{
+		{
+			ID: "0", Sources: []string{"a"}, RepartitionSources: []InternalTopic{{Name: "rekeyed"}},
+			Copartitions:     []CopartitionGroup{{Sources: []int16{0}, RepartitionSources: []int16{0}}},
+			RepartitionSinks: []string{"grouped"},
+		},
+		{ID: "1", Sources: []string{"b"}, RepartitionSinks: []string{"rekeyed"}},
+		{ID: "2", RepartitionSources: []InternalTopic{{Name: "grouped"}}, Changelogs: []InternalTopic{{Name: "log"}}},
+	}}
+	for topics, ready := range map[string]bool{
+		"rekeyed:4 grouped:4 log:4": true, "rekeyed:4 grouped:8 log:8": true,
+		"rekeyed:8 grouped:8 log:8": false, "rekeyed:4 grouped:4 log:8": false, "rekeyed:4 grouped:3 log:3": false,
+	} {
+		r := newRig(Config{})
+		r.setTopics(strings.Fields("a:4 b:8 " + topics))
+		if problem := newLayout(r.image, topology).problem; (problem == nil) != ready {
+			t.Errorf("%s: status %v, want ready=%v", topics, problem, ready)
+		}
+	}
+}
+
 // Active tasks are balanced, replicas of a task are in different processes and zones, and an assignment without a
 // change of members moves no active task.
 func TestStreamsAssignorBalancesAndSticks(t *testing.T) {

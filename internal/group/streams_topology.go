@@ -271,6 +271,23 @@ func (l *layout) findSources() {
 		return
 	}
 	l.partitions = l.topology.inputPartitions(l.existing)
+	l.keepRepartitionTopics()
+}
+
+// keepRepartitionTopics accepts an existing repartition topic that has the partition count of any other input. Kafka's
+// coordinator does not always choose the highest count upstream: its choice depends on the order of the subtopologies.
+func (l *layout) keepRepartitionTopics() {
+	counts := map[int32]bool{}
+	for _, n := range l.partitions {
+		counts[n] = true
+	}
+	for i := range l.topology.Subtopologies {
+		for _, t := range l.topology.Subtopologies[i].RepartitionSources {
+			if n := l.existing(t.Name); t.Partitions == 0 && counts[n] {
+				l.partitions[t.Name] = n
+			}
+		}
+	}
 }
 
 // Summarize joins the first few names, for a status.
