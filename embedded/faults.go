@@ -51,7 +51,7 @@ func (c *Cluster) stop(ctx context.Context, broker int32, how func(*node.Node)) 
 }
 
 // Restart starts a broker with its data and address, after stopping it if it runs. It returns when the broker serves
-// clients. Its replicas may still be catching up, and it does not get its partitions back; see MoveLeader.
+// clients. Its replicas may still be catching up, and leaderships that have moved do not return; see MoveLeader.
 func (c *Cluster) Restart(ctx context.Context, broker int32) error {
 	return c.do(func() error {
 		m, err := c.broker(broker)

@@ -177,7 +177,9 @@ func (p *PartitionExplanation) diagnose(members bool) {
 	if p.diagnoseFromEvents() || p.diagnosePosition() {
 		return
 	}
-	p.diagnoseProgress(members)
+	if p.diagnoseProgress(members); p.CommittedEpoch < 0 && p.Finding != FindingUnchecked {
+		p.Verdict += "; the commit has no epoch, and cannot be checked"
+	}
 	p.diagnoseTier()
 }
 
@@ -304,8 +306,5 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 			"commit records or positions, not bare offsets")
 	default:
 		p.setFinding(FindingFine, "caught up", "")
-	}
-	if p.CommittedEpoch < 0 && p.Finding != FindingUnchecked {
-		p.Verdict += "; the commit has no epoch, and cannot be checked"
 	}
 }

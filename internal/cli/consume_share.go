@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -34,24 +35,42 @@ func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.W
 	if !ok || o.count < 0 {
 		return usagef("expected accept, release or reject for --acknowledge, and no negative --count")
 	}
-	ctx, what := cmd.Context(), "consume "+strings.Join(o.topics, ", ")
-	err := e.withAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-		ends, err := admin.ListOffsets(ctx, adm.ListEndOffsets, o.topics...)
+	ctx := cmd.Context()
+	err := e.withClient(ctx, cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+		ends, err := admin.ListOffsets(ctx, kadm.NewClient(client).ListEndOffsets, o.topics...)
 		if err = cmp.Or(err, ends.Error()); err != nil {
-			return admin.WrapError(what, err)
+			return admin.WrapError(consuming(o), err)
+		}
+		// The client would retry its join forever. Other errors are left to the join.
+		if g, err := admin.DescribeGroup(ctx, client, o.shareGroup); err == nil && g.Protocol != admin.ShareProtocol {
+			return fmt.Errorf("%s: the group %s exists and is not a share group; choose another name, or delete it",
+				consuming(o), o.shareGroup)
 		}
 		return nil
 	})
 	if err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
-	most := int64(shareFetchRecords)
-	if o.count > 0 {
-		most = min(most, o.count) // a record that is fetched and not printed loses a delivery attempt
+	// A record that is fetched and not printed loses a delivery attempt, so no fetch may ask for more than remain. A
+	// client's fetch size is fixed; the steep reduction limits the number of clients to three.
+	remaining := cmp.Or(o.count, math.MaxInt64)
+	for size := min(remaining, shareFetchRecords); remaining > 0 && err == nil; size = max(1, remaining/16) {
+		remaining, err = e.shareMember(cmd, o, size, remaining, status, print)
 	}
+	return err
+}
+
+func consuming(o consumeOptions) string { return "consume " + strings.Join(o.topics, ", ") }
+
+// shareMember joins the group and fetches up to size records at a time, until fewer than size remain to be printed. It
+// returns that number.
+func (e *env) shareMember(
+	cmd *cobra.Command, o consumeOptions, size, remaining int64, status kgo.AckStatus,
+	print func(io.Writer, *kgo.Record) error,
+) (int64, error) {
 	failures := make(chan error, 1)
 	client, d, err := e.connect(cmd.Flags(), kgo.ShareGroup(o.shareGroup), kgo.ConsumeTopics(o.topics...),
-		kgo.ShareMaxRecords(int32(most)), kgo.ShareMaxRecordsStrict(), kgo.FetchMaxWait(pollTimeout),
+		kgo.ShareMaxRecords(int32(size)), kgo.ShareMaxRecordsStrict(), kgo.FetchMaxWait(pollTimeout),
 		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) {
 			if err := results.Error(); err != nil {
 				select {
@@ -61,32 +80,29 @@ func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.W
 			}
 		}))
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer client.Close() // leaves the group
-	ctx, cancel := d.CancelWhenUnreachable(ctx)
+	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
 	defer cancel()
 	out := bufio.NewWriterSize(e.out, 64<<10)
-	for printed := int64(0); o.count == 0 || printed < o.count; {
-		if o.count > 0 {
-			most = min(most, o.count-printed)
-		}
-		fetches := client.PollRecords(ctx, int(most))
+	for remaining >= size {
+		fetches := client.PollRecords(ctx, int(size))
 		records := fetches.Records()
 		if err := printAndAcknowledge(ctx, client, records, status, print, out); err != nil {
-			return err
+			return 0, err
 		}
 		if err := fetches.Err(); err != nil {
-			return ignoreInterrupt(cmd.Context(), d.Explain(admin.WrapError(what, err)))
+			return 0, ignoreInterrupt(cmd.Context(), d.Explain(admin.WrapError(consuming(o), err)))
 		}
 		select {
 		case err := <-failures:
 			fmt.Fprintf(e.err, "note: printed records may be delivered again: %v\n", err)
 		default:
 		}
-		printed += int64(len(records))
+		remaining -= int64(len(records))
 	}
-	return nil
+	return remaining, nil
 }
 
 // printAndAcknowledge releases the records if they cannot be printed.

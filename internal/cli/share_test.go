@@ -68,4 +68,45 @@ func TestShareGroupCommands(t *testing.T) {
 	})
 	run(0, "group delete workers")
 	run(1, "group describe workers", "no such group")
+
+	run(0, "consume jobs --group readers --from earliest --stop-at-end")
+	run(1, "consume jobs --share-group readers --count 1", "readers exists and is not a share group")
+}
+
+func TestShareConsumeWithACountFetchesNoRecordThatItDoesNotPrint(t *testing.T) {
+	t.Parallel()
+	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1",
+		"share.coordinator.state.topic.num.partitions=1", "group.share.assignment.interval.ms=0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
+	var r result
+	for _, command := range []string{
+		"topic create jobs -p 1", "produce jobs",
+		"group reset-offsets workers --share --topic jobs --to earliest --execute",
+		"consume jobs --share-group workers --count 563",
+	} {
+		if r = runAt(addr, strings.Repeat("job\n", 1000), strings.Fields(command)...); r.status != 0 {
+			t.Fatalf("%s: %s", command, r.err)
+		}
+	}
+	if printed := strings.Count(r.out, "job\n"); printed != 563 {
+		t.Errorf("%d records were printed", printed)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ShareGroup("workers"), kgo.ConsumeTopics("jobs"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cl.Close()
+	fetches := cl.PollRecords(ctx, 1)
+	if err := fetches.Err(); err != nil {
+		t.Fatal(err)
+	}
+	if next := fetches.Records()[0]; next.Offset != 563 || next.DeliveryCount() != 1 {
+		t.Errorf("the next member gets offset %d in delivery attempt %d", next.Offset, next.DeliveryCount())
+	}
 }
