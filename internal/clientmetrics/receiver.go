@@ -173,6 +173,7 @@ func (r *Receiver) admit(c Client, s Subscription, p Push) error {
 		return ErrInvalidInstance
 	}
 	if !i.mayPush && !p.Terminating && now.Sub(i.lastRequest) < s.Interval {
+		i.mayGet = false
 		return ErrThrottled
 	}
 	i.lastRequest, i.mayPush, i.terminated = now, false, p.Terminating

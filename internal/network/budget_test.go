@@ -227,6 +227,13 @@ func TestTooCostlyIsRejected(t *testing.T) {
 	}
 }
 
+func TestATelemetryPushOfTheDefaultLimitIsAdmitted(t *testing.T) {
+	t.Parallel()
+	if _, err := decodeCost(int16(kmsg.PushTelemetry), 1<<20+100, DefaultRequestMemory); err != nil {
+		t.Error(err)
+	}
+}
+
 // Unread responses use bounded memory: a client that does not read is disconnected when others are waiting.
 func TestUnreadResponsesAreBounded(t *testing.T) {
 	t.Parallel()

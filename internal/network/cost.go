@@ -27,6 +27,7 @@ func (e *TooCostlyError) Error() string {
 const (
 	fetchAmplification     = 24
 	syncGroupAmplification = 18
+	telemetryAmplification = 48 // PushTelemetry has no arrays, and so only one map
 	kmsgAmplification      = 110
 )
 
@@ -60,6 +61,8 @@ func decodeCost(key int16, size int, requestMemory int64) (int64, error) {
 		cost += n * fetchAmplification
 	case keySyncGroup:
 		cost += n * syncGroupAmplification
+	case int16(kmsg.PushTelemetry):
+		cost += n * telemetryAmplification
 	case int16(kmsg.Envelope):
 		// A controller accepts every request that a broker with the same limit admits.
 		slack += cost + envelopeOverhead*kmsgAmplification

@@ -338,8 +338,9 @@ func (n *Node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	warn(now.Cluster, before.Cluster)
 	warn(now.Broker, before.Broker)
 	for resource := range image.ConfigResources().All() {
-		if resource.Type == metadata.ResourceClientMetrics && (delta == nil || delta.Configs[resource]) {
-			n.logger.Warn("client metrics subscription ignored: client telemetry is not supported",
+		if resource.Type == metadata.ResourceClientMetrics && (delta == nil || delta.Configs[resource]) &&
+			!n.receivesClientMetrics() {
+			n.logger.Warn("client metrics subscription ignored: client.telemetry.otlp.url is not set",
 				"name", resource.Name)
 		}
 	}
