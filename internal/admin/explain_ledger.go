@@ -125,7 +125,9 @@ func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 		x.addRemark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)",
 			name, e.Message, e.Cause)
 	}
-	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
+	if e := p.removed; e != nil && e.Reason == ledger.ShareStateLost {
+		x.addRemark(e, "records may be skipped or delivered again", "%s: %s", name, e.Cause)
+	} else if e != nil && p.CommittedOffset >= 0 {
 		x.addRemark(e, "the next consumer started according to auto.offset.reset",
 			"%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset,
 			e.Cause)

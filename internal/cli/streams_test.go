@@ -13,6 +13,8 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
+type streamsSubtopology = kmsg.StreamsGroupHeartbeatRequestTopologySubtopology
+
 // explain and doctor say why a streams group has no tasks, and describe lists the tasks once it has.
 func TestStreamsGroupCommands(t *testing.T) {
 	t.Parallel()
@@ -31,7 +33,7 @@ func TestStreamsGroupCommands(t *testing.T) {
 	none := []kmsg.TaskIDs{}
 	join := &kmsg.StreamsGroupHeartbeatRequest{
 		Group: "app", MemberID: "m", ProcessID: new("p"), ActiveTasks: none, StandbyTasks: none, WarmupTasks: none,
-		Topology: &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{
+		Topology: &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: []streamsSubtopology{
 			{SubtopologyID: "0", SourceTopics: []string{"in"}, StateChangelogTopics: []kmsg.TopicInfo{{Topic: "log"}}},
 		}},
 	}

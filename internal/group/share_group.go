@@ -282,6 +282,9 @@ func (sg ShareGroups) remove(g *shareGroup, member string, why departure, fx *Ef
 		&MemberRecord[ShareMemberValue]{recordTypeShareMember, g.id, member, nil},
 		&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, g.id, &value},
 	)
+	if len(g.members.Newest()) == 1 { // an empty group has nothing to assign
+		fx.Append(&GroupRecord[ShareTargetValue]{recordTypeShareTarget, g.id, &ShareTargetValue{Epoch: value.Epoch}})
+	}
 	sg.soft(g.id).image = nil
 }
 

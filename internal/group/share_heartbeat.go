@@ -29,6 +29,9 @@ func (*ShareHeartbeatReply) Failed(err error) Response {
 	return &ShareHeartbeatReply{ConsumerHeartbeatReply: ConsumerHeartbeatReply{Err: err}}
 }
 
+// MaxShareMemberID is the longest id of a share group member, in bytes, as in Kafka.
+const MaxShareMemberID = 36
+
 // ValidateShareHeartbeat runs the checks that do not need a loaded shard. It returns *InvalidRequestError.
 func ValidateShareHeartbeat(req *kmsg.ShareGroupHeartbeatRequest) error {
 	bad := func(reason string) error { return &InvalidRequestError{Reason: reason} }
@@ -37,7 +40,7 @@ func ValidateShareHeartbeat(req *kmsg.ShareGroupHeartbeatRequest) error {
 		return bad("MemberId can't be empty.")
 	case req.GroupID == "":
 		return bad("GroupId can't be empty.")
-	case max(len(req.GroupID), len(req.MemberID)) > math.MaxInt16:
+	case len(req.GroupID) > math.MaxInt16 || len(req.MemberID) > MaxShareMemberID:
 		return bad("GroupId or MemberId is too long.")
 	case req.RackID != nil && *req.RackID == "":
 		return bad("RackId can't be empty.")

@@ -18,7 +18,7 @@ const ShareWorkTimeout = 5 * time.Second
 
 // ShareWork lists share partitions whose state the caller must initialize or delete, sorted by topic id.
 type ShareWork struct {
-	// StateEpoch is the group epoch. The group is empty during a deletion, so any later initialization has a higher one.
+	// StateEpoch is the group epoch. The group is empty during a deletion, so a later initialization has a higher one.
 	StateEpoch int32
 	Partitions []kafka.TopicIDPartition
 }
@@ -142,7 +142,9 @@ func (sg ShareGroups) BeginReset(
 				state.begin([]kafka.TopicIDPartition{p})
 			}
 		}
-		value.Epoch++ // a new state epoch fences the leaders that have the old state in memory
+		if g.exists() {
+			value.Epoch++ // a new state epoch fences the leaders that have the old state in memory
+		}
 		fx.Append(&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, id, &value})
 		sg.writeState(g, state, fx)
 		sg.soft(id).busyUntil = now.Add(ShareWorkTimeout)
@@ -210,8 +212,17 @@ func (sg ShareGroups) beginDelete(
 }
 
 // Deleted records that the state of topics is gone. all is set if no partition of the ShareWork has failed.
-func (sg ShareGroups) Deleted(now time.Time, to ReplyTo, id string, topics map[kafka.UUID]bool, all bool) Effects {
+//
+// fencedBy is the highest state epoch that has fenced the deletion, or 0. It exceeds the group epoch if the group's
+// records were lost. The group then takes that epoch, so that a retry succeeds.
+func (sg ShareGroups) Deleted(
+	now time.Time, to ReplyTo, id string, topics map[kafka.UUID]bool, all bool, fencedBy int32,
+) Effects {
 	return sg.step(now, to, id, false, func(g *shareGroup, _ *ShareReply, fx *Effects) {
+		if value := g.groupValue(); fencedBy > value.Epoch {
+			value.Epoch = fencedBy
+			fx.Append(&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, id, &value})
+		}
 		state := sg.stateOf(g)
 		maps.DeleteFunc(state.deleting, func(topic kafka.UUID, _ bool) bool { return topics[topic] })
 		if sg.writeState(g, state, fx); all {

@@ -150,7 +150,8 @@ func (l *layout) describe() *kmsg.StreamsGroupDescribeResponseGroupTopology {
 		Subtopologies: convert(l.topology.Subtopologies, func(s Subtopology) subtopology {
 			return subtopology{
 				SubtopologyID: s.ID, SourceTopics: s.Sources, RepartitionSinkTopics: s.RepartitionSinks,
-				StateChangelogTopics: convert(s.Changelogs, topic), RepartitionSourceTopics: convert(s.RepartitionSources, topic),
+				StateChangelogTopics:    convert(s.Changelogs, topic),
+				RepartitionSourceTopics: convert(s.RepartitionSources, topic),
 			}
 		}),
 	}

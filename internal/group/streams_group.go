@@ -169,6 +169,16 @@ func (g *streamsGroup) exists() bool {
 // hasMembers may be called on nil.
 func (g *streamsGroup) hasMembers() bool { return g != nil && len(g.members.Newest()) > 0 }
 
+// stopped reports whether all members have left, including static members that keep their tasks.
+func (g *streamsGroup) stopped() bool {
+	for id := range g.members.Newest() {
+		if g.currentOf(id).Epoch != staticLeaveEpoch {
+			return false
+		}
+	}
+	return true
+}
+
 // subscribes reports whether the group has members that read topic.
 func (g *streamsGroup) subscribes(topic string) bool {
 	_, ok := g.readers[topic]
@@ -386,7 +396,8 @@ func (sg StreamsGroups) remove(g *streamsGroup, member string, why departure, fx
 	fx.Append(g.tombstones(member)...)
 	fx.Append(&GroupRecord[StreamsGroupValue]{recordTypeStreamsMetadata, g.id, &value})
 	if len(g.members.Newest()) == 1 { // an empty group has nothing to assign
-		fx.Append(&GroupRecord[StreamsTargetValue]{recordTypeStreamsTarget, g.id, &StreamsTargetValue{Epoch: value.Epoch}})
+		target := &StreamsTargetValue{Epoch: value.Epoch}
+		fx.Append(&GroupRecord[StreamsTargetValue]{recordTypeStreamsTarget, g.id, target})
 	}
 }
 

@@ -238,7 +238,9 @@ func (b *streamsHeartbeat) checkTasks() error {
 	req := b.req
 	if req.ActiveTasks != nil {
 		tasks := func(list []kmsg.TaskIDs) []StreamsTasks {
-			return convert(list, func(t kmsg.TaskIDs) StreamsTasks { return StreamsTasks{t.SubtopologyID, t.Partitions, nil} })
+			return convert(list, func(t kmsg.TaskIDs) StreamsTasks {
+				return StreamsTasks{t.SubtopologyID, t.Partitions, nil}
+			})
 		}
 		b.owned = StreamsAssignment{tasks(req.ActiveTasks), tasks(req.StandbyTasks), tasks(req.WarmupTasks)}.set(0)
 	}
@@ -302,8 +304,8 @@ func (b *streamsHeartbeat) admit() error {
 	return nil
 }
 
-// taskGrowth returns the bytes for the topology's tasks beyond those that are held or were admitted before. Standbys are
-// charged only when they are assigned; group.streams.max.standby.replicas bounds them.
+// taskGrowth returns the bytes for the topology's tasks beyond those that are held or were admitted before. Standbys
+// are charged only when they are assigned; group.streams.max.standby.replicas bounds them.
 func (b *streamsHeartbeat) taskGrowth(admitted int) int64 {
 	return int64(max(b.layout.taskCount()-max(admitted, len(b.g.holders)), 0)) * heldTaskSize
 }
@@ -334,9 +336,8 @@ func (b *streamsHeartbeat) leave() {
 	for t := range kept {
 		kept[t] = 0 // the next member starts at epoch 0
 	}
-	b.fx.Append(&MemberRecord[StreamsCurrentValue]{
-		recordTypeStreamsCurrent, b.g.id, id, newStreamsCurrent(staticLeaveEpoch, b.current.Epoch, tasksStable, kept, nil),
-	})
+	left := newStreamsCurrent(staticLeaveEpoch, b.current.Epoch, tasksStable, kept, nil)
+	b.fx.Append(&MemberRecord[StreamsCurrentValue]{recordTypeStreamsCurrent, b.g.id, id, left})
 }
 
 // run writes the records of an admitted heartbeat. Each record comes after those that it depends on, so a partial write
@@ -346,7 +347,10 @@ func (b *streamsHeartbeat) run() {
 	b.soft = b.restartSession(b.now, g.id, id, settings.SessionTimeout)
 	b.soft.layout = b.layout
 	if !g.hasMembers() {
-		b.soft.delayUntil, b.soft.shutdownBy = b.now.Add(settings.InitialDelay), ""
+		b.soft.delayUntil = b.now.Add(settings.InitialDelay)
+	}
+	if b.soft.shutdownBy != "" && g.stopped() {
+		b.soft.shutdownBy = ""
 	}
 	if b.req.ShutdownApplication {
 		b.soft.shutdownBy = cmp.Or(b.soft.shutdownBy, id)
@@ -368,7 +372,8 @@ func (b *streamsHeartbeat) run() {
 		interval = min(interval, wait)
 	} else if epoch > target.Epoch && !b.s.held.Admits(b.client.name(), b.taskGrowth(b.soft.admitted)) {
 		// An error would end a running application, which can keep its old assignment instead.
-		b.status(statusAssignmentDelayed, "The coordinator has no memory for these tasks; raise group.coordinator.max.bytes.")
+		b.status(statusAssignmentDelayed,
+			"The coordinator has no memory for these tasks; raise group.coordinator.max.bytes.")
 	} else if epoch > target.Epoch {
 		target.Epoch, tasks = epoch, b.assign(epoch, settings)
 		b.reserve(b.soft, b.layout.taskCount())

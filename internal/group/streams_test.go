@@ -36,15 +36,17 @@ type streamThread struct {
 func (c *streamThread) heartbeat(r *rig, topology []requestSubtopology) {
 	owned := c.running.lists(false).wire()
 	req := &kmsg.StreamsGroupHeartbeatRequest{
-		Version: 1, Group: "g", MemberID: c.id, MemberEpoch: c.epoch, ProcessID: &c.process, RebalanceTimeoutMillis: 30_000,
-		ActiveTasks: owned.ActiveTasks, StandbyTasks: owned.StandbyTasks, WarmupTasks: owned.WarmupTasks,
+		Version: 1, Group: "g", MemberID: c.id, MemberEpoch: c.epoch, ProcessID: &c.process,
+		RebalanceTimeoutMillis: 30_000,
+		ActiveTasks:            owned.ActiveTasks, StandbyTasks: owned.StandbyTasks, WarmupTasks: owned.WarmupTasks,
 		UserEndpoint: &kmsg.StreamsGroupHeartbeatRequestUserEndpoint{Host: c.process},
 	}
 	if c.epoch == 0 {
 		req.Topology = &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: topology}
 	}
 	c.waiting = true
-	r.apply(r.s.StreamsGroups().Heartbeat(r.now, r.handle(c.id), RequestContext{}, req, NewStreamsTopology(req.Topology)))
+	r.apply(r.s.StreamsGroups().Heartbeat(r.now, r.handle(c.id), RequestContext{}, req,
+		NewStreamsTopology(req.Topology)))
 }
 
 func (c *streamThread) receive(reply *StreamsHeartbeatReply) {
@@ -55,7 +57,9 @@ func (c *streamThread) receive(reply *StreamsHeartbeatReply) {
 		c.epoch, c.running, c.assigned = 0, taskSet{}, nil
 	case resp.ActiveTasks != nil:
 		tasks := func(t kmsg.TaskIDs) StreamsTasks { return StreamsTasks{t.SubtopologyID, t.Partitions, nil} }
-		c.assigned = StreamsAssignment{Active: convert(resp.ActiveTasks, tasks), Standby: convert(resp.StandbyTasks, tasks)}.set(0)
+		c.assigned = StreamsAssignment{
+			Active: convert(resp.ActiveTasks, tasks), Standby: convert(resp.StandbyTasks, tasks),
+		}.set(0)
 		maps.Copy(c.running, c.assigned)
 		fallthrough
 	default:
@@ -166,7 +170,8 @@ func TestStreamsTasksAreExclusiveAndConverge(t *testing.T) {
 			}
 			r.advance(r.now.Add(time.Second))
 		}
-		if n, state := checkExclusive(t, r, threads), r.s.StreamsGroups().Describe("g").Group.State; n != 15 || state != Stable {
+		n, state := checkExclusive(t, r, threads), r.s.StreamsGroups().Describe("g").Group.State
+		if n != 15 || state != Stable {
 			t.Fatalf("seed %d: %d tasks run and the group is %s, want 15 and Stable", seed, n, state)
 		}
 		r.advance(r.now.Add(time.Hour))
@@ -192,6 +197,37 @@ func TestStreamsMemberThatDoesNotRevokeIsRemoved(t *testing.T) {
 	}
 }
 
+func TestStreamsShutdownEndsWhenAllStaticMembersHaveLeft(t *testing.T) {
+	t.Parallel()
+	r := newShareRig()
+	shutsDown := func(instance, member string, epoch int32, asks bool) bool {
+		req := &kmsg.StreamsGroupHeartbeatRequest{
+			Group: "g", MemberID: member, MemberEpoch: epoch, InstanceID: &instance, ShutdownApplication: asks,
+		}
+		if epoch == 0 {
+			req.Topology = &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: twoSubtopologies}
+		}
+		fx := r.s.StreamsGroups().Heartbeat(r.now, 1, RequestContext{}, req, NewStreamsTopology(req.Topology))
+		reply := r.write(fx).(*StreamsHeartbeatReply)
+		if reply.Err != nil {
+			t.Fatal(reply.Err)
+		}
+		return slices.ContainsFunc(reply.Response.Status,
+			func(s streamsStatus) bool { return s.StatusCode == statusShutdownApplication })
+	}
+	shutsDown("a", "a1", 0, false)
+	shutsDown("b", "b1", 0, false)
+	shutsDown("a", "a1", staticLeaveEpoch, true)
+	if !shutsDown("a", "a2", 0, false) {
+		t.Error("the shutdown has ended while a member is running")
+	}
+	shutsDown("a", "a2", staticLeaveEpoch, false)
+	shutsDown("b", "b1", staticLeaveEpoch, false)
+	if shutsDown("a", "a3", 0, false) {
+		t.Error("the restarted application is told to shut down")
+	}
+}
+
 func TestStreamsOffsetsExpireOnlyWithoutMembers(t *testing.T) {
 	t.Parallel()
 	r, threads := streamsRig(Config{OffsetsRetention: time.Second, RetentionCheckInterval: time.Second}, 1,
@@ -200,7 +236,9 @@ func TestStreamsOffsetsExpireOnlyWithoutMembers(t *testing.T) {
 	for _, topic := range []string{"in", "unread"} {
 		r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), &kmsg.OffsetCommitRequest{
 			Version: 9, Group: "g", MemberID: "0", Generation: threads[0].epoch,
-			Topics: []kmsg.OffsetCommitRequestTopic{{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}},
+			Topics: []kmsg.OffsetCommitRequestTopic{
+				{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
+			},
 		}))
 	}
 	if r.advance(r.now.Add(10 * time.Second)); fmt.Sprint(r.s.partitionsOf("g")) != "[in-0]" {
@@ -230,7 +268,9 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 	fed := many(5000, ring)
 	fed[77].SourceTopics = []string{"in"}
 	index := many(1, reader)
-	index[0].CopartitionGroups = []kmsg.StreamsGroupHeartbeatRequestTopologySubtopologyCopartitionGroup{{SourceTopics: []int16{1}}}
+	index[0].CopartitionGroups = []kmsg.StreamsGroupHeartbeatRequestTopologySubtopologyCopartitionGroup{
+		{SourceTopics: []int16{1}},
+	}
 	wide := make([]requestSubtopology, 1)
 	for i := range 400 {
 		wide[0].RepartitionSourceTopics = append(wide[0].RepartitionSourceTopics,
@@ -246,11 +286,14 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 		"is too long":                 {{SubtopologyID: strings.Repeat("s", 256), SourceTopics: []string{"in"}}},
 		"out of range":                index,
 		"Two subtopologies":           {reader(0), reader(0)},
-		"has 2147483647 tasks":        {{RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "r", NumPartitions: math.MaxInt32}}}},
+		"has 2147483647 tasks": {
+			{RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "r", NumPartitions: math.MaxInt32}}},
+		},
 	} {
 		r, threads := streamsRig(Config{}, 1, func() bool { return false })
 		got := ""
-		if err := NewStreamsTopology(&kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: topology}).validate(); err != nil {
+		value := NewStreamsTopology(&kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: topology})
+		if err := value.validate(); err != nil {
 			got = err.Error()
 		} else {
 			threads[0].heartbeat(r, topology)
@@ -261,7 +304,8 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 		}
 	}
 	r, threads := streamsRig(Config{Memory: &shard.Memory{Max: 1 << 20}}, 1, func() bool { return false })
-	if threads[0].heartbeat(r, many(1500, reader)); !errors.Is(threads[0].reply.Err, ErrGroupMaxSizeReached) || len(r.log) > 0 {
+	threads[0].heartbeat(r, many(1500, reader))
+	if !errors.Is(threads[0].reply.Err, ErrGroupMaxSizeReached) || len(r.log) > 0 {
 		t.Errorf("tasks beyond the memory limit: got %v and %d records", threads[0].reply.Err, len(r.log))
 	}
 }
@@ -375,7 +419,8 @@ func TestStreamsAssignorBalancesAndSticks(t *testing.T) {
 			if len(active) != len(stateful)+len(stateless) || total != want || len(inProcess) != want ||
 				len(inZone) != len(stateless)+len(stateful)*min(1+standbys, len(zones)) ||
 				slices.Max(loads)-slices.Min(loads) > 2 {
-				t.Fatalf("seed %d: loads %v, %d of %d replicas, %d in distinct zones", seed, loads, total, want, len(inZone))
+				t.Fatalf("seed %d: loads %v, %d of %d replicas, %d in distinct zones",
+					seed, loads, total, want, len(inZone))
 			}
 			for i, set := range assignTasks(members, stateful, stateless, standbys) {
 				if moved := set.without(sets[i]).lists(false).Active; moved != nil {
@@ -396,7 +441,8 @@ func TestStreamsStandbyTakesOverFromALostProcess(t *testing.T) {
 	for i, set := range assignTasks(members[1:], stateful, nil, 1) {
 		for task := range set {
 			_, wasActive := members[i+1].previous[task]
-			if _, wasStandby := members[i+1].previous[roleTask{task.task, standbyRole}]; task.role == activeRole && !wasActive && !wasStandby {
+			_, wasStandby := members[i+1].previous[roleTask{task.task, standbyRole}]
+			if task.role == activeRole && !wasActive && !wasStandby {
 				t.Errorf("%v became active on a process without its state", task.task)
 			}
 		}

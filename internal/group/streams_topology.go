@@ -348,11 +348,12 @@ func (l *layout) countTasks() {
 	}
 	maps.Copy(l.partitions, changelogs)
 	if tasks > maxTopologyTasks || partitions > maxTopologyPartitions {
-		l.fail(statusIncorrectlyPartitioned, "The topology has %d tasks and %d partitions, but the limits are %d and %d.",
+		l.fail(statusIncorrectlyPartitioned,
+			"The topology has %d tasks and %d partitions, but the limits are %d and %d.",
 			tasks, partitions, maxTopologyTasks, maxTopologyPartitions)
 	} else if nameBytes > maxEndpointBytes {
-		l.fail(statusIncorrectlyPartitioned, "The topic names of all input partitions have %d bytes, but the limit is %d.",
-			nameBytes, maxEndpointBytes)
+		l.fail(statusIncorrectlyPartitioned,
+			"The topic names of all input partitions have %d bytes, but the limit is %d.", nameBytes, maxEndpointBytes)
 	}
 }
 
@@ -366,7 +367,8 @@ func (l *layout) findInternalTopics() {
 				missing[t.Name] = t
 			} else if n != t.Partitions {
 				l.fail(statusIncorrectlyPartitioned,
-					"Existing topic %s has different number of partitions: expected %d, found %d", t.Name, t.Partitions, n)
+					"Existing topic %s has different number of partitions: expected %d, found %d",
+					t.Name, t.Partitions, n)
 				return
 			}
 		}

@@ -64,6 +64,7 @@ const (
 	DeliveryLimitReached Reason = "delivery-limit-reached"
 	DeadLetterFailed     Reason = "dead-letter-failed"
 	ShareStateTruncated  Reason = "share-state-truncated" // of CommitMovedBack
+	ShareStateLost       Reason = "share-state-lost"      // of OffsetRemoved
 	ShareOffsetsReset    Reason = "share-offsets-reset"   // of Admin
 	ShareOffsetsDeleted  Reason = "share-offsets-deleted" // of Admin
 )
@@ -188,6 +189,7 @@ var descriptions = map[Reason]string{
 	DeliveryLimitReached: "the records reached share.delivery.count.limit",
 	DeadLetterFailed:     "the records were not written to the dead letter queue",
 	ShareStateTruncated:  "the log was truncated; the records that now have these offsets will be delivered",
+	ShareStateLost:       "the share partition has lost its state, and restarts at share.auto.offset.reset",
 	ShareOffsetsReset:    "share group offset reset",
 	ShareOffsetsDeleted:  "share group offsets deleted",
 
@@ -270,7 +272,7 @@ var levels = map[Reason]slog.Level{
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
 	SegmentDamaged: slog.LevelWarn, SegmentUnrepaired: slog.LevelError,
 
-	DeadLetterFailed: slog.LevelWarn, ShareStateTruncated: slog.LevelWarn,
+	DeadLetterFailed: slog.LevelWarn, ShareStateTruncated: slog.LevelWarn, ShareStateLost: slog.LevelWarn,
 
 	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
 	RemoteObjectDamaged: slog.LevelError,

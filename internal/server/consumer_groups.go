@@ -78,16 +78,35 @@ func messageOf(err error) *string {
 	return &text
 }
 
+// rememberFailures wraps describe so that it is not called again for a group that has failed. The size of the response
+// limits how often a request can repeat a group, but a denied topic is found only after the group has been read.
+func rememberFailures[G any](describe func(id string) (G, error)) func(id string) (G, error) {
+	failed := map[string]error{}
+	return func(id string) (out G, err error) {
+		if err = failed[id]; err == nil {
+			if out, err = describe(id); err != nil {
+				failed[id] = err
+			}
+		}
+		return out, err
+	}
+}
+
 // consumerGroupDescribe describes KIP-848 groups. v1 adds the member type.
 func (a *brokerAPI) consumerGroupDescribe(
 	r *network.Request, req *kmsg.ConsumerGroupDescribeRequest,
 ) *kmsg.ConsumerGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
-	for _, id := range req.Groups {
+	describe := rememberFailures(func(id string) (kmsg.ConsumerGroupDescribeResponseGroup, error) {
 		out := kmsg.NewConsumerGroupDescribeResponseGroup()
 		out.Group, out.AuthorizedOperations = id, operationsUnknown
 		out.Members = []kmsg.ConsumerGroupDescribeResponseGroupMember{}
-		if err := a.describeConsumerGroup(r, req, &out); err != nil {
+		err := a.describeConsumerGroup(r, req, &out)
+		return out, err
+	})
+	for _, id := range req.Groups {
+		out, err := describe(id)
+		if err != nil {
 			out = kmsg.NewConsumerGroupDescribeResponseGroup()
 			out.Group, out.AuthorizedOperations = id, operationsUnknown
 			out.Members = []kmsg.ConsumerGroupDescribeResponseGroupMember{}

@@ -213,6 +213,9 @@ func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsR
 		out.Members = []kmsg.DescribeGroupsResponseGroupMember{}
 		if !authorizeGroup(r, security.Describe, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
+			if !r.Reserve(&out) {
+				return resp
+			}
 			resp.Groups = append(resp.Groups, out)
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
@@ -18,37 +19,34 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-const (
-	maxShareMemberID = 36 // characters, as in Kafka
-	recordLimitMode  = 1  // ShareAcquireMode (KIP-1206)
-)
+const recordLimitMode = 1 // ShareAcquireMode (KIP-1206)
 
 // shareRequest checks the fields that ShareFetch and ShareAcknowledge have in common.
-func (a *brokerAPI) shareRequest(r *network.Request, group, member *string) (*sharefetch.Request, error) {
+func (a *brokerAPI) shareRequest(r *network.Request, id, member *string) (*sharefetch.Request, error) {
 	switch {
 	case !a.servesShareGroups():
 		return nil, kerr.UnsupportedVersion
-	case group == nil:
+	case id == nil:
 		return nil, fmt.Errorf("%w: the group id is null", share.ErrInvalidRequest)
-	case !authorizeGroup(r, security.Read, *group):
+	case !authorizeGroup(r, security.Read, *id):
 		return nil, kerr.GroupAuthorizationFailed
-	case *group == "" || len(*group) > math.MaxInt16,
-		member == nil || *member == "" || len(*member) > maxShareMemberID:
+	case *id == "" || len(*id) > math.MaxInt16,
+		member == nil || *member == "" || len(*member) > group.MaxShareMemberID:
 		return nil, fmt.Errorf("%w: the group id or member id is empty or too long", share.ErrInvalidRequest)
 	}
 	image := a.image()
 	var allowed kafka.UUID // the last topic that was authorized
-	return &sharefetch.Request{Group: *group, Member: *member, Check: func(id kafka.TopicIDPartition) error {
-		topic, ok := image.TopicByID(id.TopicID)
+	return &sharefetch.Request{Group: *id, Member: *member, Check: func(p kafka.TopicIDPartition) error {
+		topic, ok := image.TopicByID(p.TopicID)
 		switch {
 		case !ok:
 			return kerr.UnknownTopicID
-		case id.TopicID != allowed && !authorizeConsume(r, topic.Name):
+		case p.TopicID != allowed && !authorizeConsume(r, topic.Name):
 			return kerr.TopicAuthorizationFailed
-		case id.Partition < 0 || int(id.Partition) >= topic.NumPartitions():
+		case p.Partition < 0 || int(p.Partition) >= topic.NumPartitions():
 			return kerr.UnknownTopicOrPartition
 		}
-		allowed = id.TopicID
+		allowed = p.TopicID
 		return nil
 	}}, nil
 }
@@ -60,7 +58,9 @@ type acknowledgementBatch = struct {
 	UnknownTags             kmsg.Tags
 }
 
-func sharePartition[B ~acknowledgementBatch](topic kafka.UUID, partition int32, batches []B) sharefetch.RequestPartition {
+func sharePartition[B ~acknowledgementBatch](
+	topic kafka.UUID, partition int32, batches []B,
+) sharefetch.RequestPartition {
 	p := sharefetch.RequestPartition{TopicIDPartition: kafka.TopicIDPartition{TopicID: topic, Partition: partition}}
 	for i := range batches {
 		b := acknowledgementBatch(batches[i])
@@ -181,7 +181,8 @@ func (a *brokerAPI) shareFetchResponse(r *network.Request, result *sharefetch.Re
 // leaderAfter returns a partition's leader and leader epoch, and adds its endpoint, if one of the codes reports a
 // leader change. Otherwise it returns zeros, as Kafka does.
 func (l *leaderEndpoints) leaderAfter(id kafka.TopicIDPartition, codes ...int16) (leader, epoch int32) {
-	if !slices.Contains(codes, kerr.NotLeaderForPartition.Code) && !slices.Contains(codes, kerr.FencedLeaderEpoch.Code) {
+	if !slices.Contains(codes, kerr.NotLeaderForPartition.Code) &&
+		!slices.Contains(codes, kerr.FencedLeaderEpoch.Code) {
 		return 0, 0
 	}
 	if topic, ok := l.image.TopicByID(id.TopicID); ok {

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
@@ -70,23 +71,70 @@ func (a *brokerAPI) shareGroupHeartbeat(
 }
 
 // restoreLostShares initializes those of the partitions that have no state, for example after an unclean election of
-// their share coordinator. It uses state epoch 0, which any existing state fences. A later heartbeat retries failures.
+// their share coordinator. A later heartbeat retries failures.
 func (a *brokerAPI) restoreLostShares(r *network.Request, id string, partitions []kafka.TopicIDPartition) {
 	if len(partitions) == 0 {
 		return
 	}
+	ctx := r.DetachedContext()
+	restored := restoreShares(partitions, func(op share.Op, work group.ShareWork) []share.Reply {
+		return a.shareState(ctx, heartbeatStateTimeout/2, shareRequests(op, id, work, clientOf(r)))
+	}, func() ([]kafka.TopicIDPartition, error) { return a.sharePartitions(ctx, id) })
+	for _, p := range restored {
+		if topic, ok := a.image().TopicByID(p.TopicID); ok {
+			ledger.Record(r.Logger(), ledger.Entry{
+				Group: id, Topic: topic.Name, Partition: new(p.Partition), Reason: ledger.ShareStateLost,
+				Info: ledger.OffsetRemovedInfo{Offset: share.Unset},
+			})
+		}
+	}
+}
+
+// restoreShares returns the partitions that it has restored. send calls the share coordinators, and listed returns the
+// group's initialized partitions.
+//
+// State is restored with epoch 0, which any existing state fences. It may be missing because it has just been deleted,
+// so it is removed again if the group no longer lists the partition.
+func restoreShares(
+	partitions []kafka.TopicIDPartition, send func(share.Op, group.ShareWork) []share.Reply,
+	listed func() ([]kafka.TopicIDPartition, error),
+) (restored []kafka.TopicIDPartition) {
 	var lost group.ShareWork
-	reqs := shareRequests(share.Summarize, id, group.ShareWork{Partitions: partitions}, clientOf(r))
-	for i, s := range a.shareState(r.Context(), heartbeatStateTimeout/2, reqs) {
+	for i, s := range send(share.Summarize, group.ShareWork{Partitions: partitions}) {
 		if s.Err == nil && s.StateEpoch == 0 && s.LeaderEpoch == 0 && s.StartOffset == share.Unset {
 			lost.Partitions = append(lost.Partitions, partitions[i])
 		}
 	}
-	if len(lost.Partitions) > 0 {
-		r.Logger().Warn("share partitions have lost their state; they restart at share.auto.offset.reset",
-			"group", id, "partitions", len(lost.Partitions))
-		a.shareState(r.Context(), heartbeatStateTimeout/2, shareRequests(share.Initialize, id, lost, clientOf(r)))
+	if len(lost.Partitions) == 0 {
+		return nil
 	}
+	replies := send(share.Initialize, lost)
+	current, err := listed()
+	inGroup := map[kafka.TopicIDPartition]bool{}
+	for _, p := range current {
+		inGroup[p] = true
+	}
+	orphans := group.ShareWork{StateEpoch: share.Unset} // fenced by all state that a group has initialized
+	for i, p := range lost.Partitions {
+		if err == nil && !inGroup[p] {
+			orphans.Partitions = append(orphans.Partitions, p)
+		} else if replies[i].Err == nil {
+			restored = append(restored, p)
+		}
+	}
+	send(share.Delete, orphans)
+	return restored
+}
+
+// sharePartitions returns the initialized partitions of a share group, or none if the group does not exist.
+func (a *brokerAPI) sharePartitions(ctx context.Context, id string) ([]kafka.TopicIDPartition, error) {
+	work, err := a.shareStep(ctx, id, func(groups group.ShareGroups, now time.Time, to group.ReplyTo) group.Effects {
+		return groups.Partitions(now, to, id)
+	})
+	if errors.Is(err, group.ErrGroupIDNotFound) {
+		return nil, nil
+	}
+	return work.Partitions, err
 }
 
 func (a *brokerAPI) heartbeatShare(
@@ -181,17 +229,24 @@ func (a *brokerAPI) deleteShares(
 ) (map[kafka.UUID]error, error) {
 	reqs := shareRequests(share.Delete, id, work, group.RequestContext{})
 	outcomes, deleted := map[kafka.UUID]error{}, map[kafka.UUID]bool{}
+	var fenced []share.Request
 	for i, reply := range a.shareState(ctx, group.ShareWorkTimeout, reqs) {
+		if errors.Is(reply.Err, share.ErrFencedStateEpoch) {
+			fenced = append(fenced, share.Request{Op: share.Summarize, Key: reqs[i].Key})
+		}
 		if topic := work.Partitions[i].TopicID; outcomes[topic] == nil {
 			outcomes[topic], deleted[topic] = reply.Err, reply.Err == nil
 		}
 	}
-	all := true
+	all, fencedBy := true, int32(0)
+	for _, reply := range a.shareState(ctx, group.ShareWorkTimeout, fenced) {
+		fencedBy = max(fencedBy, reply.StateEpoch)
+	}
 	for _, done := range deleted {
 		all = all && done
 	}
 	_, err := a.shareStep(ctx, id, func(groups group.ShareGroups, now time.Time, to group.ReplyTo) group.Effects {
-		return groups.Deleted(now, to, id, deleted, all)
+		return groups.Deleted(now, to, id, deleted, all, fencedBy)
 	})
 	return outcomes, err
 }
@@ -219,8 +274,11 @@ func (a *brokerAPI) shareGroupDescribe(
 	r *network.Request, req *kmsg.ShareGroupDescribeRequest,
 ) *kmsg.ShareGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.ShareGroupDescribeResponse)
+	describe := rememberFailures(func(id string) (kmsg.ShareGroupDescribeResponseGroup, error) {
+		return a.describeShareGroup(r, id)
+	})
 	for _, id := range req.GroupIDs {
-		out, err := a.describeShareGroup(r, id)
+		out, err := describe(id)
 		out.GroupID, out.AuthorizedOperations = id, operationsUnknown
 		out.ErrorCode, out.ErrorMessage = describeError(err)
 		if errors.Is(err, group.ErrGroupIDNotFound) {

@@ -20,6 +20,7 @@ import (
 )
 
 type (
+	shareOffsetsWanted    = kmsg.DescribeShareGroupOffsetsRequestGroupTopic
 	shareOffsetsTopic     = kmsg.DescribeShareGroupOffsetsResponseGroupTopic
 	shareOffsetsPartition = kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition
 )
@@ -29,11 +30,12 @@ func (a *brokerAPI) describeShareGroupOffsets(
 	r *network.Request, req *kmsg.DescribeShareGroupOffsetsRequest,
 ) *kmsg.DescribeShareGroupOffsetsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeShareGroupOffsetsResponse)
+	listed := map[string][]shareOffsetsWanted{}
 	for i := range req.Groups {
 		in := &req.Groups[i]
 		out := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: in.GroupID}
 		var err error
-		out.Topics, err = a.shareOffsetTopics(r, in)
+		out.Topics, err = a.shareOffsetTopics(r, in, listed)
 		out.ErrorCode, out.ErrorMessage = describeError(err)
 		if wire.InFlightField(&in.UnknownTags) != nil {
 			a.addInFlight(in.GroupID, out.Topics)
@@ -55,9 +57,9 @@ func (a *brokerAPI) describeShareGroupOffsets(
 }
 
 // shareOffsetTopics returns the partitions to describe, with unknown offsets. Without a list of topics, these are the
-// initialized partitions that the client may describe.
+// initialized partitions that the client may describe; listed caches them for groups that a request repeats.
 func (a *brokerAPI) shareOffsetTopics(
-	r *network.Request, in *kmsg.DescribeShareGroupOffsetsRequestGroup,
+	r *network.Request, in *kmsg.DescribeShareGroupOffsetsRequestGroup, listed map[string][]shareOffsetsWanted,
 ) (topics []shareOffsetsTopic, err error) {
 	if err := a.admitShareGroup(r, security.Describe, in.GroupID); err != nil {
 		return nil, err
@@ -67,22 +69,12 @@ func (a *brokerAPI) shareOffsetTopics(
 	}
 	image, wanted := a.image(), in.Topics
 	if wanted == nil {
-		work, err := a.shareStep(r.Context(), in.GroupID,
-			func(groups group.ShareGroups, now time.Time, to group.ReplyTo) group.Effects {
-				return groups.Partitions(now, to, in.GroupID)
-			})
-		if err != nil && errorCode(err) != kerr.GroupIDNotFound.Code {
-			return nil, err
-		}
-		for _, p := range work.Partitions {
-			topic, ok := image.TopicByID(p.TopicID)
-			if !ok || !permitsTopic(r, security.Describe, topic.Name) {
-				continue
+		var known bool
+		if wanted, known = listed[in.GroupID]; !known {
+			if wanted, err = a.permittedSharePartitions(r, in.GroupID); err != nil {
+				return nil, err
 			}
-			if n := len(wanted); n == 0 || wanted[n-1].Topic != topic.Name {
-				wanted = append(wanted, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: topic.Name})
-			}
-			wanted[len(wanted)-1].Partitions = append(wanted[len(wanted)-1].Partitions, p.Partition)
+			listed[in.GroupID] = wanted
 		}
 	}
 	for _, t := range wanted {
@@ -98,6 +90,22 @@ func (a *brokerAPI) shareOffsetTopics(
 		topics = append(topics, out)
 	}
 	return topics, nil
+}
+
+func (a *brokerAPI) permittedSharePartitions(r *network.Request, id string) (wanted []shareOffsetsWanted, err error) {
+	image := a.image()
+	partitions, err := a.sharePartitions(r.Context(), id)
+	for _, p := range partitions {
+		topic, ok := image.TopicByID(p.TopicID)
+		if !ok || !permitsTopic(r, security.Describe, topic.Name) {
+			continue
+		}
+		if n := len(wanted); n == 0 || wanted[n-1].Topic != topic.Name {
+			wanted = append(wanted, shareOffsetsWanted{Topic: topic.Name})
+		}
+		wanted[len(wanted)-1].Partitions = append(wanted[len(wanted)-1].Partitions, p.Partition)
+	}
+	return wanted, err
 }
 
 // addShareOffsets fills in the start offsets and, if lag is set, the lag.
@@ -191,7 +199,8 @@ func (a *brokerAPI) resetShares(
 	var names []string
 	for i, t := range req.Topics {
 		out := &topics[i]
-		out.Topic, out.Partitions = t.Topic, make([]kmsg.AlterShareGroupOffsetsResponseTopicPartition, len(t.Partitions))
+		out.Topic = t.Topic
+		out.Partitions = make([]kmsg.AlterShareGroupOffsetsResponseTopicPartition, len(t.Partitions))
 		allowed := authorizeTopic(r, security.Read, t.Topic)
 		if topic, ok := image.Topic(t.Topic); ok && allowed {
 			out.TopicID = topic.ID
@@ -204,15 +213,16 @@ func (a *brokerAPI) resetShares(
 				err = kerr.UnknownTopicOrPartition
 			} else {
 				partitions = append(partitions, kafka.TopicIDPartition{TopicID: out.TopicID, Partition: p.Partition})
-				outs, offsets, names = append(outs, &out.Partitions[k]), append(offsets, p.StartOffset), append(names, t.Topic)
+				outs, offsets = append(outs, &out.Partitions[k]), append(offsets, p.StartOffset)
+				names = append(names, t.Topic)
 			}
 			out.Partitions[k].Partition = p.Partition
 			out.Partitions[k].ErrorCode, out.Partitions[k].ErrorMessage = describeError(err)
 		}
 	}
 	ctx, client := r.DetachedContext(), clientOf(r)
-	work, err := a.shareStep(ctx, req.GroupID, func(g group.ShareGroups, now time.Time, to group.ReplyTo) group.Effects {
-		return g.BeginReset(now, to, client, req.GroupID, partitions)
+	work, err := a.shareStep(ctx, req.GroupID, func(g group.ShareGroups, at time.Time, to group.ReplyTo) group.Effects {
+		return g.BeginReset(at, to, client, req.GroupID, partitions)
 	})
 	if err != nil {
 		return nil, err
@@ -231,8 +241,8 @@ func (a *brokerAPI) resetShares(
 		outs[i].ErrorCode, outs[i].ErrorMessage = describeError(reply.Err)
 		if reply.Err == nil && last[partitions[i]] == i {
 			recordEvent(r, ledger.Entry{
-				Group: req.GroupID, Topic: names[i], Partition: new(outs[i].Partition), Reason: ledger.ShareOffsetsReset,
-				Cause: fmt.Sprintf("the start offset was set to %d", offsets[i]), Info: ledger.AdminInfo{},
+				Group: req.GroupID, Topic: names[i], Partition: new(outs[i].Partition), Info: ledger.AdminInfo{},
+				Reason: ledger.ShareOffsetsReset, Cause: fmt.Sprintf("the start offset was set to %d", offsets[i]),
 			})
 		}
 	}
@@ -273,12 +283,9 @@ func (a *brokerAPI) deleteShareTopics(
 			out.TopicID, ids[topic.ID] = topic.ID, true
 		}
 	}
-	if len(topics) == 0 && req.GroupID != "" {
-		return nil, nil
-	}
 	ctx := r.DetachedContext()
-	work, err := a.shareStep(ctx, req.GroupID, func(g group.ShareGroups, now time.Time, to group.ReplyTo) group.Effects {
-		return g.BeginDelete(now, to, req.GroupID, ids)
+	work, err := a.shareStep(ctx, req.GroupID, func(g group.ShareGroups, at time.Time, to group.ReplyTo) group.Effects {
+		return g.BeginDelete(at, to, req.GroupID, ids)
 	})
 	if err != nil {
 		return nil, err

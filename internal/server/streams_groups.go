@@ -53,7 +53,18 @@ func (a *brokerAPI) streamsGroupHeartbeat(
 			status.StatusDetail += a.createStreamsTopics(r, reply.Create)
 		}
 	}
+	reserveEndpoints(req, resp, r.TrySending)
 	return resp
+}
+
+// reserveEndpoints removes the endpoint information from a response unless its memory can be reserved at once. It lists
+// the partitions of all members, which is too much to hold while waiting. A later heartbeat gets it.
+func reserveEndpoints(
+	req *kmsg.StreamsGroupHeartbeatRequest, resp *kmsg.StreamsGroupHeartbeatResponse, reserve func(int64) bool,
+) {
+	if resp.PartitionsByUserEndpoint != nil && !reserve(network.SizeOf(resp)) {
+		resp.PartitionsByUserEndpoint, resp.EndpointInformationEpoch = nil, req.EndpointInformationEpoch
+	}
 }
 
 func (a *brokerAPI) heartbeatStreams(
@@ -118,8 +129,11 @@ func (a *brokerAPI) streamsGroupDescribe(
 	r *network.Request, req *kmsg.StreamsGroupDescribeRequest,
 ) *kmsg.StreamsGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.StreamsGroupDescribeResponse)
+	describe := rememberFailures(func(id string) (kmsg.StreamsGroupDescribeResponseGroup, error) {
+		return a.describeStreamsGroup(r, id)
+	})
 	for _, id := range req.Groups {
-		out, err := a.describeStreamsGroup(r, id)
+		out, err := describe(id)
 		out.Group, out.AuthorizedOperations = id, operationsUnknown
 		out.ErrorCode, out.ErrorMessage = describeError(err)
 		if errors.Is(err, group.ErrGroupIDNotFound) {
@@ -166,8 +180,9 @@ func (a *brokerAPI) updateTopologyDescription(
 	r *network.Request, req *kmsg.StreamsGroupTopologyDescriptionUpdateRequest,
 ) *kmsg.StreamsGroupTopologyDescriptionUpdateResponse {
 	resp := req.ResponseKind().(*kmsg.StreamsGroupTopologyDescriptionUpdateResponse)
-	if resp.ErrorCode, resp.ErrorMessage = describeError(a.admitStreamsGroup(r, security.Read, req.Group)); resp.ErrorCode == 0 {
-		resp.ErrorCode, resp.ErrorMessage = kerr.UnsupportedVersion.Code, new("Stele does not store topology descriptions.")
+	resp.ErrorCode, resp.ErrorMessage = kerr.UnsupportedVersion.Code, new("Stele does not store topology descriptions.")
+	if err := a.admitStreamsGroup(r, security.Read, req.Group); err != nil {
+		resp.ErrorCode, resp.ErrorMessage = describeError(err)
 	}
 	return resp
 }

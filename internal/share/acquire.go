@@ -45,7 +45,7 @@ func (p *Partition) Next(maxRecords int64) (from, span int64) {
 		if found == 0 {
 			from = first
 		}
-		if n = min(n, maxRecords-found); n > 0 && first-from-found <= maxRecords {
+		if n = min(n, maxRecords-found, p.WindowEnd()-first); n > 0 && first-from-found <= maxRecords {
 			found += n
 			span = first + n - from
 		}
@@ -78,6 +78,12 @@ func (p *Partition) Acquire(now time.Time, c Claim, from int64, batches []LogBat
 }
 
 func (p *Partition) skip(first, last int64) {
+	if p.Narrow {
+		defer p.normalize() // moves the window
+		if first > p.start {
+			last = min(last, p.WindowEnd()-1)
+		}
+	}
 	if first <= last {
 		p.extend(last + 1)
 		p.update(first, last, func(r *Run) {
@@ -100,7 +106,7 @@ type acquisition struct {
 // take acquires the available offsets of b, and reports whether the acquisition may continue after b.
 func (a *acquisition) take(b LogBatch) bool {
 	p := a.p
-	if a.taken >= a.MaxRecords {
+	if b.Last = min(b.Last, p.WindowEnd()-1); b.First > b.Last || a.taken >= a.MaxRecords {
 		return false
 	}
 	if fresh := b.Last + 1 - p.end; fresh > 0 && a.room > 0 {

@@ -31,6 +31,9 @@ type Run struct {
 type Partition struct {
 	// Limits may be changed between calls.
 	Limits Limits
+	// Narrow confines deliveries to the first few in-flight offsets. If it has been set since NewPartition, no write
+	// needs more memory at the coordinator.
+	Narrow bool
 
 	// runs cover the offsets [start, end) without holes. The first run is not complete.
 	start, end int64
@@ -57,6 +60,14 @@ func NewPartition(state *State, limits Limits) *Partition {
 
 // StartOffset returns the first offset whose delivery is not complete.
 func (p *Partition) StartOffset() int64 { return p.start }
+
+// WindowEnd returns the first offset that must not change, other than by the start offset passing it.
+func (p *Partition) WindowEnd() int64 {
+	if p.Narrow {
+		return min(p.start, math.MaxInt64-narrowWindow) + narrowWindow
+	}
+	return math.MaxInt64
+}
 
 // Runs returns the in-flight offsets in order. The slice is valid until the next change and must not be modified.
 func (p *Partition) Runs() []Run { return p.runs }
@@ -154,6 +165,9 @@ func (p *Partition) Archive(first, last int64) {
 
 // DeleteBelow archives the offsets below the log start offset. It returns how many of them were waiting for delivery.
 func (p *Partition) DeleteBelow(logStart int64) (lost int64) {
+	if p.Narrow && slices.ContainsFunc(p.runs, func(r Run) bool { return r.State == Archiving && r.First < logStart }) {
+		logStart = min(logStart, p.WindowEnd()) // the start offset cannot pass that run yet
+	}
 	p.extend(logStart)
 	p.update(p.start, logStart-1, func(r *Run) {
 		if r.State == Available {

@@ -56,7 +56,9 @@ func newModel(t *rapid.T) *model {
 func member(t *rapid.T) string { return rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "member") }
 
 func (m *model) acquire(t *rapid.T) {
-	m.claim(t, Claim{Member: member(t), MaxRecords: rapid.Int64Range(1, 9).Draw(t, "max"), Exact: rapid.Bool().Draw(t, "exact")})
+	m.claim(t, Claim{
+		Member: member(t), MaxRecords: rapid.Int64Range(1, 9).Draw(t, "max"), Exact: rapid.Bool().Draw(t, "exact"),
+	})
 }
 
 func (m *model) claim(t *rapid.T, c Claim) (acquired []Range) {
@@ -168,7 +170,7 @@ func (m *model) drain(t *rapid.T) {
 
 func TestAbandonedAcquisitionIsNotADeliveryAttempt(t *testing.T) {
 	t.Parallel()
-	p, claim, log := NewPartition(&State{}, modelLimits), Claim{Member: "a", MaxRecords: 5}, []LogBatch{{First: 0, Last: 2}}
+	p, claim, log := NewPartition(&State{}, modelLimits), Claim{Member: "a", MaxRecords: 5}, []LogBatch{{Last: 2}}
 	p.Abandon("a", p.Acquire(time.Unix(1, 0), claim, 0, log))
 	if got := fmt.Sprint(p.Acquire(time.Unix(1, 0), claim, 0, log)); got != "[{0 2 acquired 1}]" {
 		t.Error(got)

@@ -173,7 +173,10 @@ func EncodeReplies(
 		byTopic(reqs, func(id kafka.UUID, list []kmsg.ReadShareGroupStateSummaryResponseTopicPartition) {
 			m.Topics = append(m.Topics, kmsg.ReadShareGroupStateSummaryResponseTopic{TopicID: id, Partitions: list})
 		}, func(i int, req *Request) kmsg.ReadShareGroupStateSummaryResponseTopicPartition {
-			r := &replies[i]
+			r := replies[i]
+			if r.Err != nil {
+				r.Complete = Unset
+			}
 			code, text := describe(r.Err)
 			return kmsg.ReadShareGroupStateSummaryResponseTopicPartition{
 				Partition: req.Key.Partition, ErrorCode: code, ErrorMessage: text,

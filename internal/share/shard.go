@@ -38,7 +38,7 @@ const (
 type Request struct {
 	Op          Op
 	Key         Key
-	StateEpoch  int32   // Initialize, Write; for Delete, the newest epoch to delete, or 0 for any
+	StateEpoch  int32   // Initialize, Write; for Delete, the newest epoch to delete, 0 for any, or Unset for epoch 0
 	Client      uint32  // Initialize: a hash that names the client for its share of Config.Memory
 	LeaderEpoch int32   // Read, Write
 	StartOffset int64   // Initialize, Write
@@ -73,8 +73,11 @@ type stored struct {
 // prepaidRanges are charged at initialization, so that ordinary writes succeed while the memory is full.
 const prepaidRanges = 16
 
+// storedBytes charges for the most ranges that the narrow window can have. A write that changes only offsets in that
+// window therefore needs no memory.
 func storedBytes(key Key, s stored) int64 {
-	return int64(384 + len(key.Group) + 24*max(prepaidRanges, len(s.Ranges)) + 16*len(s.Epochs))
+	ranges := narrowWindow + 1 + max(prepaidRanges, s.rangesAfterWindow())
+	return int64(384 + len(key.Group) + 24*ranges + 16*len(s.Epochs))
 }
 
 // A Shard is the share coordinator of one __share_group_state partition. It is driven like a group.Shard, and is not
@@ -161,8 +164,8 @@ func (s *Shard) Release() { s.held.Release() }
 // Handle serves a request. The reply waits until all records so far are committed.
 //
 // Initialize resets the state. Read fences older leaders, and truncates the state to the part of the log that the
-// reader still has. Write merges a change, and requires a Read since the last Initialize. Delete leaves state
-// with a newer epoch alone: it was initialized while the request was delayed.
+// reader still has. Write merges a change, and requires a Read since the last Initialize. Delete is fenced by
+// state with a newer epoch, which may have been initialized while the request was delayed.
 func (s *Shard) Handle(now time.Time, to shard.ReplyTo, req *Request) Effects {
 	var fx Effects
 	reply := &Reply{}
@@ -176,7 +179,7 @@ func (s *Shard) Handle(now time.Time, to shard.ReplyTo, req *Request) Effects {
 		case Write:
 			reply.Err = s.write(now, req, old, &fx)
 		case Delete:
-			if known && (req.StateEpoch == 0 || old.StateEpoch <= req.StateEpoch) {
+			if known {
 				fx.Append(&Record{Key: req.Key})
 			}
 		case Summarize:
@@ -204,6 +207,8 @@ func (s *Shard) check(req *Request, old *State) error {
 		return ErrFencedLeaderEpoch
 	case hasStateEpoch && old != nil && old.StateEpoch > req.StateEpoch:
 		return ErrFencedStateEpoch
+	case req.Op == Delete && old != nil && req.StateEpoch != 0 && old.StateEpoch > max(0, req.StateEpoch):
+		return ErrFencedStateEpoch
 	case req.Op == Write && old.LeaderEpoch == Unset:
 		return ErrFencedStateEpoch // the group was deleted and created again, which restarts its epochs
 	case !s.exists(req.Key):
@@ -228,8 +233,8 @@ func (s *Shard) initialize(now time.Time, req *Request, old *State, fx *Effects)
 		next.Complete = Unset
 	}
 	if old != nil {
-		// A delayed duplicate must not erase the progress made since. A retry must not write again, or it would time out
-		// like the first attempt while replication is slow.
+		// A delayed duplicate must not erase the progress made since. A retry must not write again, or it would time
+		// out like the first attempt while replication is slow.
 		if old.StateEpoch == req.StateEpoch && (old.LeaderEpoch != Unset || old.StartOffset == next.StartOffset) {
 			return
 		}
@@ -269,7 +274,8 @@ func (s *Shard) write(now time.Time, req *Request, old stored, fx *Effects) erro
 	next := old.apply(u)
 	fits := s.fits(req.Key, next.Ranges)
 	switch {
-	case !s.fits(req.Key, u.Ranges), !fits && len(next.Ranges) > len(old.Ranges), // oversized state may still shrink
+	case !s.fits(req.Key, u.Ranges),
+		!fits && next.rangesAfterWindow() > old.rangesAfterWindow(), // oversized state must still make progress
 		!s.held.Admits(req.Key.Group, storedBytes(req.Key, stored{State: next})-storedBytes(req.Key, old)):
 		return ErrStateLimit
 	case fits && old.updates >= s.config.UpdatesPerSnapshot:

@@ -3,8 +3,11 @@ package share
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
@@ -220,12 +223,72 @@ func TestFullMemoryRejectsOnlyLargeWrites(t *testing.T) {
 	}
 }
 
+// Whatever state is stored, the writes of a narrow partition need no memory, and it completes all records.
+func TestANarrowPartitionProgressesWithoutMemory(t *testing.T) {
+	t.Parallel()
+	rapid.Check(t, func(rt *rapid.T) {
+		f := newFixture(t)
+		f.read(0, 0)
+		var log []LogBatch
+		var stored []Range
+		end := int64(0)
+		for range 60 {
+			first := end + rapid.SampledFrom([]int64{0, 0, 0, 40}).Draw(rt, "gap")
+			end = first + rapid.SampledFrom([]int64{1, 1, 3, 40}).Draw(rt, "size")
+			log = append(log, LogBatch{first, end - 1, rapid.IntRange(0, 3).Draw(rt, "skip") == 0})
+			if state := DeliveryState(rapid.IntRange(0, 4).Draw(rt, "state")); state != Acquired {
+				stored = append(stored, Range{first, min(first+1, end-1), state, 1})
+			}
+		}
+		if err := f.write(0, 0, stored...); err != nil {
+			rt.Fatal(err)
+		}
+		f.held.Memory = &shard.Memory{Max: 1}
+		p := NewPartition(&f.do(Request{Op: Read}).State, Limits{DeliveryCount: 2, RecordLocks: 100})
+		p.Narrow = true
+		store := func() {
+			c := p.TakeChanges(false)
+			if err := f.write(0, c.StartOffset, c.Ranges...); err != nil {
+				rt.Fatalf("%+v: %v", c, err)
+			}
+		}
+		p.DeleteBelow(rapid.Int64Range(0, 200).Draw(rt, "log start"))
+		for round := int64(0); p.StartOffset() < end; round++ {
+			if store(); round > 3*end {
+				rt.Fatalf("stuck at offset %d: %v", p.StartOffset(), p.Runs())
+			}
+			p.Archive(p.StartOffset(), p.WindowEnd()-1)
+			from, span := p.Next(500)
+			i := slices.IndexFunc(log, func(b LogBatch) bool { return b.Last >= from })
+			if span == 0 || i < 0 {
+				continue
+			}
+			acquired := p.Acquire(f.now, Claim{Member: "a", MaxRecords: 500}, from, log[i:])
+			store()
+			for _, r := range acquired {
+				ack := Acknowledgement{First: r.First, Last: r.Last}
+				for offset := r.First; offset <= r.Last; offset++ {
+					ack.Types = append(ack.Types, []int8{Release, Accept, Reject}[offset%3])
+				}
+				if _, err := p.Acknowledge(f.now, "a", []Acknowledgement{ack}); err != nil {
+					rt.Fatal(err)
+				}
+			}
+		}
+	})
+}
+
 func TestADelayedDeleteKeepsNewerState(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.do(Request{Op: Delete, StateEpoch: 1})
+	if err := f.do(Request{Op: Delete, StateEpoch: 1}).Err; !errors.Is(err, ErrFencedStateEpoch) {
+		t.Error("an older Delete:", err)
+	}
 	if err := f.do(Request{Op: Read}).Err; err != nil {
 		t.Error("after an older Delete:", err)
+	}
+	if err := f.do(Request{Op: Delete, StateEpoch: Unset}).Err; !errors.Is(err, ErrFencedStateEpoch) {
+		t.Error("a Delete of restored state:", err)
 	}
 	f.do(Request{Op: Delete, StateEpoch: 2})
 	if err := f.do(Request{Op: Read}).Err; !errors.Is(err, ErrUninitialized) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 
@@ -39,7 +40,8 @@ func ParseKey(text string) (Key, error) {
 }
 
 func (k Key) compare(o Key) int {
-	return cmp.Or(strings.Compare(k.Group, o.Group), k.TopicID.Compare(o.TopicID), cmp.Compare(k.Partition, o.Partition))
+	return cmp.Or(strings.Compare(k.Group, o.Group), k.TopicID.Compare(o.TopicID),
+		cmp.Compare(k.Partition, o.Partition))
 }
 
 // DeliveryState is the state of an offset, with the values of Kafka's protocol.
@@ -103,6 +105,15 @@ func (s *State) end() int64 {
 		return max(s.StartOffset, s.Ranges[n-1].Last+1)
 	}
 	return s.StartOffset
+}
+
+// narrowWindow is the number of offsets, from the start offset on, whose state a coordinator always has room for.
+const narrowWindow = 16
+
+// rangesAfterWindow counts the ranges that no change within the narrow window can have created.
+func (s *State) rangesAfterWindow() int {
+	n := len(s.Ranges)
+	return n - sort.Search(n, func(i int) bool { return s.Ranges[i].First-narrowWindow > s.StartOffset })
 }
 
 // merge returns sorted, disjoint ranges without the offsets below start. base must be sorted and disjoint; changes may

@@ -24,7 +24,8 @@ const (
 
 // archiveLocked starts the dead letter job if records are waiting for it.
 func (p *partition) archiveLocked() {
-	if !p.archiving && slices.ContainsFunc(p.state.Runs(), func(r share.Run) bool { return r.State == share.Archiving }) {
+	waits := func(r share.Run) bool { return r.State == share.Archiving && r.First < p.state.WindowEnd() }
+	if !p.archiving && slices.ContainsFunc(p.state.Runs(), waits) {
 		p.archiving = true
 		p.m.start(p.archive)
 	}
@@ -64,7 +65,7 @@ func (p *partition) waitingRuns() (runs []share.Run, stored *commit) {
 	defer p.mu.Unlock()
 	if p.lock() {
 		for _, r := range p.state.Runs() {
-			if r.State == share.Archiving {
+			if r.Last = min(r.Last, p.state.WindowEnd()-1); r.State == share.Archiving && r.First <= r.Last {
 				runs = append(runs, r)
 			}
 		}
@@ -105,7 +106,8 @@ func (p *partition) writeDeadLetters(runs []share.Run) (last int64, err error) {
 		return last, err
 	}
 	batch := record.NewBuilder(record.BuilderOptions{})
-	if last, err = p.buildDeadLetters(ctx, batch, runs, settings.CopyRecords, min(limit, maxDeadLetterBytes)); err != nil {
+	last, err = p.buildDeadLetters(ctx, batch, runs, settings.CopyRecords, min(limit, maxDeadLetterBytes))
+	if err != nil {
 		return last, err
 	}
 	count := int64(batch.Count())

@@ -6,5 +6,6 @@
 // acquisitions as well as acknowledgements, so a leader that has been replaced delivers nothing. Each share partition
 // has at most one write in flight, which carries all changes since the previous one.
 //
-// Lock order: partition.acquiring, Manager.mu, partition.mu. Only partition.acquiring is held during IO.
+// Lock order: partition.acquiring or group.releasing, Manager.mu, partition.mu. Only partition.acquiring is held
+// during IO.
 package sharefetch

@@ -96,6 +96,9 @@ func (m *Manager) serve(ctx context.Context, req *Request, fetch bool) (*Result,
 	if err != nil {
 		return nil, err
 	}
+	if req.Epoch == InitialEpoch {
+		t.group.awaitReleases()
+	}
 	res := &Result{LockDuration: m.settingsOf(t.group).LockDuration, index: map[kafka.TopicIDPartition]int{}}
 	for _, in := range req.Partitions {
 		if len(in.Acknowledgements) > 0 || !fetch {
@@ -103,6 +106,9 @@ func (m *Manager) serve(ctx context.Context, req *Request, fetch bool) (*Result,
 			out := res.entry(in.TopicIDPartition)
 			out.AcknowledgeErr, out.commits = firstError(out.AcknowledgeErr, err), append(out.commits, c)
 		}
+	}
+	for _, p := range t.unused {
+		m.evict(p)
 	}
 	f := fetcher{m: m, req: req, turn: t, res: res}
 	if req.Epoch == FinalEpoch {

@@ -117,8 +117,15 @@ type group struct {
 	id         string
 	sessions   map[string]*session // by member id
 	partitions map[kafka.TopicIDPartition]*partition
-	unused     atomic.Bool // there are no sessions
+	uses       map[kafka.TopicIDPartition]use // of the partitions that are in a session
 	settings   atomic.Pointer[cachedSettings]
+	releasing  sync.Mutex // held while the records of a closed session are released
+}
+
+// A use is the part of a share partition's state that outlives a reload.
+type use struct {
+	sessions    int
+	narrowUntil time.Time // for the next load; zero unless a write was rejected
 }
 
 type cachedSettings struct {
@@ -197,7 +204,8 @@ func (m *Manager) partition(s *session, id kafka.TopicIDPartition, load bool) (*
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if s.closed.Load() || m.life.Err() != nil {
+	u, used := s.group.uses[id]
+	if s.closed.Load() || !used || m.life.Err() != nil {
 		return nil, core.ErrClosed
 	}
 	if p = s.group.partitions[id]; p == nil || p.life.Err() != nil {
@@ -205,7 +213,7 @@ func (m *Manager) partition(s *session, id kafka.TopicIDPartition, load bool) (*
 			return nil, errTooManyLoads
 		}
 		p = newPartition(m, s.group, hosted, role.LeaderEpoch)
-		s.group.partitions[id] = p
+		s.group.partitions[id], s.group.uses[id], p.narrowUntil = p, use{sessions: u.sessions}, u.narrowUntil
 		m.charge(s.connection, usage{loading: 1})
 		m.start(func() {
 			p.load()
@@ -215,6 +223,15 @@ func (m *Manager) partition(s *session, id kafka.TopicIDPartition, load bool) (*
 		})
 	}
 	return p, nil
+}
+
+// rejected makes the next load of p's share partition narrow.
+func (m *Manager) rejected(p *partition) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if u, used := p.group.uses[p.id]; used {
+		p.group.uses[p.id] = use{u.sessions, m.o.Now().Add(narrowTime)}
+	}
 }
 
 // forget removes a closed partition, and its group if nothing else is left of it. The caller holds m.mu.
@@ -231,16 +248,17 @@ func (m *Manager) forgetGroup(g *group) {
 	}
 }
 
-// evict unloads p if its group has no sessions and all of its changes are stored.
+// evict unloads p if it is in no session, no member holds its records, and all of its changes are stored.
 func (m *Manager) evict(p *partition) {
-	if !p.group.unused.Load() {
+	if !p.unused.Load() {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.group.unused.Load() && !p.writing && !p.archiving {
+	held := func(r share.Run) bool { return r.State == share.Acquired }
+	if p.unused.Load() && !p.writing && !p.archiving && (p.state == nil || !slices.ContainsFunc(p.state.Runs(), held)) {
 		p.closeLocked(errReload)
 		m.forget(p)
 	}

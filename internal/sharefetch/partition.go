@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
@@ -28,6 +29,9 @@ const (
 	rejectedTries = 5
 )
 
+// narrowTime is the minimum time between a rejected write and the next attempt to deliver at full speed.
+const narrowTime = 30 * time.Second
+
 // sentEpochs limits the leader epochs that are sent to the coordinator for comparison.
 const sentEpochs = 1024
 
@@ -41,7 +45,12 @@ type partition struct {
 	life        context.Context // ends when the partition is closed; its cause is the reason
 	cancel      context.CancelCauseFunc
 
-	acquiring sync.Mutex // makes concurrent fetches read different parts of the log
+	acquiring sync.Mutex  // makes concurrent fetches read different parts of the log
+	unused    atomic.Bool // no session has the partition; set under Manager.mu
+
+	// After a rejected write, the state is narrow until this time, and until a start offset above narrowFrom is stored.
+	narrowUntil time.Time
+	narrowFrom  int64
 
 	mu         sync.Mutex
 	state      *share.Partition // nil while loading and after closing
@@ -235,6 +244,7 @@ func (p *partition) loaded(state *share.State, fresh bool) {
 		return
 	}
 	p.state, p.stateEpoch = share.NewPartition(state, p.m.settingsOf(p.group).Limits), state.StateEpoch
+	p.state.Narrow, p.narrowFrom = !p.narrowUntil.IsZero(), p.state.StartOffset()
 	if fresh {
 		p.changedLocked() // otherwise the next leader would apply "latest" again, and skip records
 	}
@@ -289,7 +299,7 @@ func (p *partition) store() {
 			p.m.evict(p)
 			return
 		}
-		changes := p.state.TakeChanges(failures > 0)
+		changes, narrow := p.state.TakeChanges(failures > 0), p.state.Narrow
 		p.mu.Unlock()
 		err := p.outcome(p.call(share.Request{
 			Op: share.Write, StateEpoch: p.stateEpoch, StartOffset: changes.StartOffset, Complete: changes.Complete,
@@ -300,6 +310,9 @@ func (p *partition) store() {
 			p.stalled = err != nil
 			p.wakeLocked()
 			p.mu.Unlock()
+		}
+		if narrow && err == nil {
+			p.widen(changes.StartOffset)
 		}
 		if c != nil {
 			c.finish(err)
@@ -313,6 +326,16 @@ func (p *partition) store() {
 	}
 }
 
+// widen ends narrow delivery when it is due. It waits for progress, because the next rejection ends all locks.
+func (p *partition) widen(storedStart int64) {
+	defer p.mu.Unlock()
+	if p.lock() && storedStart > p.narrowFrom && !p.m.o.Now().Before(p.narrowUntil) {
+		p.state.Narrow = false
+		p.archiveLocked()
+		p.wakeLocked()
+	}
+}
+
 // outcome closes the partition if a write was fenced, and returns the error for the requests that wait for the write.
 func (p *partition) outcome(err error, report bool) error {
 	switch {
@@ -323,10 +346,11 @@ func (p *partition) outcome(err error, report bool) error {
 	case errors.Is(err, share.ErrFencedStateEpoch), errors.Is(err, share.ErrUninitialized):
 		p.close(errReload)
 	case errors.Is(err, share.ErrStateLimit):
-		// A retry would fail too. Delivery resumes from the stored state as far as the coordinator has memory.
+		// A retry would fail too. Delivery resumes from the stored state, within the narrow window.
 		p.m.counts.failedWrites.Add(1)
-		p.warn("share partition state was rejected; reloading the stored state", err)
+		p.warn("share partition state was rejected; delivering a few records at a time from the stored state", err)
 		p.pause(rejectedTries)
+		p.m.rejected(p)
 		p.close(errReload)
 	}
 	if p.life.Err() != nil {
@@ -378,6 +402,7 @@ func (p *partition) releaseMember(member string) {
 }
 
 func (p *partition) abandon(member string, acquired []share.Range) {
+	defer p.m.evict(p)
 	defer p.mu.Unlock()
 	if p.lock() {
 		p.state.Abandon(member, acquired)

@@ -40,6 +40,7 @@ type turn struct {
 	*session
 	targets []kafka.TopicIDPartition
 	added   map[kafka.TopicIDPartition]bool // targets that this request has added
+	unused  []*partition                    // that this request has removed from their last session
 }
 
 // begin validates the session epoch of a request and applies its changes to the session.
@@ -64,9 +65,13 @@ func (m *Manager) begin(req *Request, fetch bool) (turn, error) {
 	}
 	t := turn{session: s}
 	if fetch {
-		t.targets, t.added = changed(s.partitions, req)
+		before := s.partitions
+		t.targets, t.added = changed(before, req)
 		if !m.resize(s, req, t.targets) {
 			return turn{}, ErrSessionNotFound // the client opens a new session, and learns of the limit then
+		}
+		if len(t.added)+len(req.Forgotten) > 0 {
+			t.unused = s.group.replace(before, t.targets)
 		}
 	}
 	s.epoch = s.epoch%math.MaxInt32 + 1
@@ -92,21 +97,48 @@ func (m *Manager) open(req *Request, old *session) (turn, error) {
 	case !m.resize(t.session, req, t.targets):
 		return turn{}, fmt.Errorf("%w; raise group.coordinator.max.bytes", ErrSessionLimitReached)
 	}
+	var before []kafka.TopicIDPartition
 	if old != nil {
-		old.bytes = 0
+		old.bytes, before = 0, old.partitions
 		m.remove(old)
 	}
 	g := m.groups[req.Group]
 	if g == nil {
-		g = &group{id: req.Group, sessions: map[string]*session{}, partitions: map[kafka.TopicIDPartition]*partition{}}
+		g = &group{
+			id: req.Group, sessions: map[string]*session{}, partitions: map[kafka.TopicIDPartition]*partition{},
+			uses: map[kafka.TopicIDPartition]use{},
+		}
 		m.groups[req.Group] = g
 	}
 	s := t.session
 	s.group, g.sessions[s.member] = g, s
-	g.unused.Store(false)
+	t.unused = g.replace(before, t.targets)
 	m.charge(s.connection, usage{sessions: 1})
 	s.unwatch = req.OnDisconnect(func() { m.end(s) })
 	return t, nil
+}
+
+// replace records that a session's partitions have changed, and returns the loaded ones that are now in no session. The
+// caller holds Manager.mu.
+func (g *group) replace(before, after []kafka.TopicIDPartition) (unused []*partition) {
+	count := func(ids []kafka.TopicIDPartition, n int) {
+		for _, id := range ids {
+			u := g.uses[id]
+			if u.sessions += n; u.sessions > 0 {
+				g.uses[id] = u
+			} else {
+				delete(g.uses, id)
+			}
+			if p := g.partitions[id]; p != nil {
+				if p.unused.Store(u.sessions == 0); u.sessions == 0 {
+					unused = append(unused, p)
+				}
+			}
+		}
+	}
+	count(after, 1)
+	count(before, -1)
+	return unused
 }
 
 // changed returns the partitions of a session after a request, and those that the request has added.
@@ -157,22 +189,28 @@ func (m *Manager) remove(s *session) {
 
 // end closes a session and releases the records that its member holds.
 func (m *Manager) end(s *session) {
+	g := s.group
+	g.releasing.Lock()
+	defer g.releasing.Unlock()
 	m.mu.Lock()
 	if s.closed.Load() {
 		m.mu.Unlock()
 		return
 	}
 	m.remove(s)
-	g := s.group
-	g.unused.Store(len(g.sessions) == 0)
+	g.replace(s.partitions, nil)
 	partitions := slices.Collect(maps.Values(g.partitions))
-	// Under the lock, so that the records of the member's next session are not released too.
-	for _, p := range partitions {
-		p.releaseMember(s.member)
-	}
 	m.forgetGroup(g)
 	m.mu.Unlock()
 	for _, p := range partitions {
+		p.releaseMember(s.member)
 		m.evict(p)
 	}
+}
+
+// awaitReleases waits for the sessions that are closing. A new session must call it before it acquires records, or the
+// end of the member's previous session could release them.
+func (g *group) awaitReleases() {
+	g.releasing.Lock()
+	defer g.releasing.Unlock()
 }

@@ -1,11 +1,17 @@
 package sharefetch
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/share"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 func openSession(m *Manager, connection uint64, member string) (turn, error) {
@@ -49,5 +55,75 @@ func TestASessionCanBeReopenedWhileTheMemoryIsFull(t *testing.T) {
 		if _, err := openSession(m, connection, "a"); err != nil || memory.Bytes() != sessionSize+1 {
 			t.Fatal(memory.Bytes(), err)
 		}
+	}
+}
+
+func newManager(t *testing.T) *Manager {
+	m := New(Options{
+		MaxSessions: 10, Image: metadata.EmptyImage,
+		Settings: func(*metadata.Image, string) Settings { return Settings{} },
+	})
+	t.Cleanup(m.Close)
+	return m
+}
+
+// addPartition gives a group an idle partition 0.
+func addPartition(m *Manager, g *group) *partition {
+	p := &partition{m: m, group: g, unwatch: func() {}}
+	p.life, p.cancel = context.WithCancelCause(context.Background())
+	p.state = share.NewPartition(&share.State{}, share.Limits{RecordLocks: 10})
+	g.partitions[p.id] = p
+	return p
+}
+
+func TestClosingASessionBlocksNoOtherRequest(t *testing.T) {
+	t.Parallel()
+	m := newManager(t)
+	closing, err := openSession(m, 1, "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := addPartition(m, closing.group)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	go m.end(closing.session)
+	testutil.Until(t, "the session to close", closing.closed.Load)
+	testutil.Until(t, "the manager's lock", m.mu.TryLock)
+	m.mu.Unlock()
+	if closing.group.releasing.TryLock() {
+		t.Error("a new session of the member would not wait for the release")
+	}
+}
+
+func TestAPartitionIsUnloadedWhenNoSessionOrLockNeedsIt(t *testing.T) {
+	t.Parallel()
+	m := newManager(t)
+	var g *group
+	for _, member := range []string{"a", "b"} {
+		opened, err := openSession(m, 1, member)
+		if err == nil {
+			_, err = m.begin(&Request{Group: "g", Member: member, Epoch: 1, Partitions: []RequestPartition{{}}}, true)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		g = opened.group
+	}
+	forget := func(member string) {
+		req := &Request{Group: "g", Member: member, Epoch: 2, Forgotten: []kafka.TopicIDPartition{{}}}
+		if _, err := m.Fetch(t.Context(), req); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p := addPartition(m, g)
+	if forget("a"); m.Stats().Partitions != 1 {
+		t.Fatal("unloaded while another session has it")
+	}
+	held := p.state.Acquire(time.Now(), share.Claim{Member: "b", MaxRecords: 1}, 0, []share.LogBatch{{}})
+	if forget("b"); m.Stats().Partitions != 1 {
+		t.Fatal("unloaded while a member holds a record")
+	}
+	if p.abandon("b", held); m.Stats().Partitions != 0 || len(g.uses) != 0 {
+		t.Error("still loaded without a session or a lock")
 	}
 }

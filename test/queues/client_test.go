@@ -121,7 +121,9 @@ func newQueue(t *testing.T, addr, name string, groupSettings ...string) *queue {
 	}
 	for _, setting := range append(groupSettings, "share.auto.offset.reset=earliest") {
 		key, value, _ := strings.Cut(setting, "=")
-		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: &value})
+		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			Name: key, Value: &value,
+		})
 	}
 	q.must(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}})
 	q.must(&kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{name}})
@@ -160,7 +162,9 @@ func (q *queue) produceBatch(opts record.BuilderOptions, size int) {
 }
 
 func (q *queue) offsets() *kmsg.DescribeShareGroupOffsetsRequest {
-	return &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: q.name}}}
+	return &kmsg.DescribeShareGroupOffsetsRequest{
+		Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: q.name}},
+	}
 }
 
 // A session is a member's share session, on a connection of its own.
@@ -220,7 +224,9 @@ func (s *session) acknowledgement(acks ...batch) *kmsg.ShareAcknowledgeRequest {
 	}
 	return &kmsg.ShareAcknowledgeRequest{
 		GroupID: &s.name, MemberID: &s.member, ShareSessionEpoch: s.epoch,
-		Topics: []kmsg.ShareAcknowledgeRequestTopic{{TopicID: s.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{p}}},
+		Topics: []kmsg.ShareAcknowledgeRequestTopic{
+			{TopicID: s.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{p}},
+		},
 	}
 }
 

@@ -78,7 +78,9 @@ func membership(q *queue) {
 	q.step("commit", &kmsg.OffsetCommitRequest{Group: q.name, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
 		{TopicID: q.id, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
 	}})
-	q.step("fetch offsets", &kmsg.OffsetFetchRequest{Groups: []kmsg.OffsetFetchRequestGroup{{Group: q.name, MemberEpoch: -1}}})
+	q.step("fetch offsets", &kmsg.OffsetFetchRequest{
+		Groups: []kmsg.OffsetFetchRequestGroup{{Group: q.name, MemberEpoch: -1}},
+	})
 	q.step("delete with members", &kmsg.DeleteGroupsRequest{Groups: []string{q.name}})
 	q.step("leave", q.heartbeat("first", -1))
 	q.step("last member leaves", q.heartbeat("b", -1))
@@ -97,7 +99,9 @@ func sessions(q *queue) {
 	a.note("long member id", a.send(with(a.request(5), func(r fetch) { r.MemberID = new(strings.Repeat("m", 37)) })))
 	a.note("no group id", a.send(with(a.request(5), func(r fetch) { r.GroupID = nil })))
 	a.fetch("open", 5)
-	a.note("acknowledge while opening", a.send(with(a.request(5, ack(0, 0, accept)), func(r fetch) { r.ShareSessionEpoch = 0 })))
+	a.note("acknowledge while opening", a.send(with(a.request(5, ack(0, 0, accept)), func(r fetch) {
+		r.ShareSessionEpoch = 0
+	})))
 	a.note("wrong epoch", a.send(with(a.request(5), func(r fetch) { r.ShareSessionEpoch = 7 })))
 	a.poll("the old session continues", ack(0, 0, accept))
 	a.note("close by fetch", a.send(with(a.request(5, ack(1, 1, accept)), func(r fetch) { r.ShareSessionEpoch = -1 })))
@@ -198,7 +202,8 @@ func transactions(q *queue) {
 	a := q.session("a")
 	end(true)
 	for {
-		if got := a.send(a.request(100)); strings.Contains(got, "LastOffset=5") || strings.Contains(got, "LastOffset=6") {
+		if got := a.send(a.request(100)); strings.Contains(got, "LastOffset=5") ||
+			strings.Contains(got, "LastOffset=6") {
 			a.note("an aborted record is delivered", strings.Contains(got, "FirstOffset=0"))
 			break
 		}
@@ -226,11 +231,15 @@ func deletedRecords(q *queue) {
 func offsetAdministration(q *queue) {
 	reset := func(group string, partition int32, offset int64) kmsg.Request {
 		return &kmsg.AlterShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
-			{Topic: q.name, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: partition, StartOffset: offset}}},
+			{Topic: q.name, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{
+				{Partition: partition, StartOffset: offset},
+			}},
 		}}
 	}
 	remove := func(group, topic string) kmsg.Request {
-		return &kmsg.DeleteShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: topic}}}
+		return &kmsg.DeleteShareGroupOffsetsRequest{
+			GroupID: group, Topics: []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: topic}},
+		}
 	}
 	q.produce(10)
 	q.step("before the first fetch", q.offsets())
@@ -244,7 +253,9 @@ func offsetAdministration(q *queue) {
 	q.step("reset", reset(q.name, 0, 3))
 	q.step("after the reset", q.offsets())
 	b := q.session("b")
-	b.note("fetch after the reset", b.send(with(b.request(10), func(r *kmsg.ShareFetchRequest) { r.MaxWaitMillis = 5000 })))
+	b.note("fetch after the reset", b.send(with(b.request(10), func(r *kmsg.ShareFetchRequest) {
+		r.MaxWaitMillis = 5000
+	})))
 	b.close("close")
 	q.step("reset a new group", reset("created", 0, 1))
 	q.step("delete in an unknown group", remove("none", q.name))

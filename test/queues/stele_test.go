@@ -1,6 +1,8 @@
 package queues
 
 import (
+	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -13,6 +15,8 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/share"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 const recording = "testdata/kafka.txt"
@@ -35,17 +39,17 @@ var differences = map[string]string{
 }
 
 func startStele(t *testing.T, dir string, more ...string) *node.Node {
-	return startWith(t, dir, node.Options{}, more...)
+	return startWith(t, dir, io.Discard, node.Options{}, more...)
 }
 
-func startWith(t *testing.T, dir string, options node.Options, more ...string) *node.Node {
+func startWith(t *testing.T, dir string, log io.Writer, options node.Options, more ...string) *node.Node {
 	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: slices.Concat([]string{
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
 	}, settings, more)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := node.Start(t.Context(), c, slog.New(slog.DiscardHandler), options)
+	n, err := node.Start(t.Context(), c, slog.New(slog.NewTextHandler(log, nil)), options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +104,10 @@ func TestB136_a_crash_keeps_acknowledgements_and_redelivers_the_rest(t *testing.
 	}{
 		{"{FirstOffset=0 LastOffset=9 DeliveryCount=1}", ack(5, 9, accept)},
 		{"{FirstOffset=0 LastOffset=4 DeliveryCount=2}", ack(1, 2, accept)},
-		{"{FirstOffset=0 LastOffset=0 DeliveryCount=3} {FirstOffset=3 LastOffset=4 DeliveryCount=3}", ack(0, 0, accept)},
+		{
+			"{FirstOffset=0 LastOffset=0 DeliveryCount=3} {FirstOffset=3 LastOffset=4 DeliveryCount=3}",
+			ack(0, 0, accept),
+		},
 		{"{FirstOffset=3 LastOffset=4 DeliveryCount=4}", ack(3, 3, accept)},
 	} {
 		a := q.session("a")
@@ -129,7 +136,8 @@ func TestAFetchWithAGroupIDThatCannotBeStoredIsRejected(t *testing.T) {
 func TestLostStateIsInitializedAgain(t *testing.T) {
 	t.Parallel()
 	var ahead atomic.Int64
-	n := startWith(t, t.TempDir(), node.Options{
+	var log testutil.LockedBuffer
+	n := startWith(t, t.TempDir(), &log, node.Options{
 		Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
 	})
 	q := newQueue(t, n.Addr("PLAINTEXT").String(), "lost")
@@ -145,5 +153,73 @@ func TestLostStateIsInitializedAgain(t *testing.T) {
 	q.must(q.heartbeat("first", 0))
 	if got := a.send(a.request(10)); got != "{{{FirstOffset=0 LastOffset=2 DeliveryCount=1}}}" {
 		t.Error("after the check:", got)
+	}
+	if !strings.Contains(log.String(), "share-state-lost") {
+		t.Error("no event reports the loss")
+	}
+}
+
+// Acquiring the records between many accepted ones needs more memory than the share coordinator has left.
+func TestDeliveryContinuesWhileTheCoordinatorMemoryIsFull(t *testing.T) {
+	t.Parallel()
+	const records = 1000
+	n := startStele(t, t.TempDir(), "group.coordinator.max.bytes=500000")
+	q := newQueue(t, n.Addr("PLAINTEXT").String(), "full")
+	q.produce(records)
+	key := share.Key{Group: q.name, TopicID: q.id}
+	read := q.must(share.EncodeRequests([]share.Request{{Op: share.Read, Key: key}}))
+	write := share.Request{
+		Op: share.Write, Key: key,
+		StateEpoch: read.(*kmsg.ReadShareGroupStateResponse).Topics[0].Partitions[0].StateEpoch,
+	}
+	for offset := int64(1); offset < records; offset += 2 {
+		write.Ranges = append(write.Ranges, share.Range{First: offset, Last: offset, State: share.Acknowledged})
+	}
+	q.must(share.EncodeRequests([]share.Request{write}))
+	for i, got := 0, "ok"; got == "ok"; i++ {
+		key.Group = fmt.Sprintf("%01000d", i)
+		got = summary(q.sendOn(q.conn, share.EncodeRequests([]share.Request{{Op: share.Initialize, Key: key}})))
+	}
+
+	a, next, emptyFetches := q.session("a"), int64(0), 0
+	for acks := []batch(nil); next < records; a.epoch++ {
+		p := a.sendOn(a.conn, a.request(records, acks...)).(*kmsg.ShareFetchResponse)
+		if acks = nil; strings.Contains(summary(p), "ErrorCode") || emptyFetches > 3 {
+			t.Fatalf("at offset %d, after %d empty fetches: %s", next, emptyFetches, summary(p))
+		}
+		for _, topic := range p.Topics {
+			for _, r := range topic.Partitions[0].AcquiredRecords {
+				if r.FirstOffset != next || r.LastOffset != next {
+					t.Fatalf("acquired %+v, want offset %d", r, next)
+				}
+				acks, next = append(acks, ack(next, next, accept)), next+2
+			}
+		}
+		if acks == nil {
+			emptyFetches++
+		}
+	}
+	if emptyFetches == 0 {
+		t.Error("no write was rejected")
+	}
+}
+
+// State has a higher epoch than its group if the group's records were lost.
+func TestAFencedDeletionFailsAndItsRetrySucceeds(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, startStele(t, t.TempDir()).Addr("PLAINTEXT").String(), "fenced")
+	q.must(q.heartbeat("first", -1))
+	key := share.Key{Group: q.name, TopicID: q.id}
+	q.must(share.EncodeRequests([]share.Request{{Op: share.Initialize, Key: key, StateEpoch: 100, StartOffset: 7}}))
+	for _, want := range []struct{ result, state string }{
+		{"{ErrorCode=FENCED_STATE_EPOCH}", "StartOffset=7"}, {"ok", "StartOffset=-1"},
+	} {
+		result := summary(q.sendOn(q.conn, &kmsg.DeleteShareGroupOffsetsRequest{
+			GroupID: q.name, Topics: []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: q.name}},
+		}))
+		state := summary(q.must(share.EncodeRequests([]share.Request{{Op: share.Summarize, Key: key}})))
+		if result != want.result || !strings.Contains(state, want.state) {
+			t.Fatalf("got %s and %s, want %+v", result, state, want)
+		}
 	}
 }

@@ -145,7 +145,9 @@ func withShareTopic(observe func(*cluster) bool) func(*cluster) bool {
 }
 
 func shareHeartbeat(member string) *kmsg.ShareGroupHeartbeatRequest {
-	return &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "g", MemberID: member, SubscribedTopicNames: []string{"t"}}
+	return &kmsg.ShareGroupHeartbeatRequest{
+		Version: 1, GroupID: "g", MemberID: member, SubscribedTopicNames: []string{"t"},
+	}
 }
 
 func (c *cluster) describeShareGroup() kmsg.ShareGroupDescribeResponseGroup {
@@ -196,7 +198,9 @@ func (m *shareMember) fetch() int64 {
 	resp, err := m.send(&kmsg.ShareFetchRequest{
 		GroupID: new("g"), MemberID: new("a"), ShareSessionEpoch: m.epoch, MaxWaitMillis: 100, MaxBytes: 1 << 20,
 		MaxRecords: 500, ShareAcquireMode: 1,
-		Topics: []kmsg.ShareFetchRequestTopic{{TopicID: m.topic, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}},
+		Topics: []kmsg.ShareFetchRequestTopic{
+			{TopicID: m.topic, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}},
+		},
 	})
 	m.c.must(err)
 	m.acquired = 0
@@ -215,7 +219,9 @@ func (m *shareMember) acknowledge(offset int64, typ int8) error {
 	_, err := m.send(&kmsg.ShareAcknowledgeRequest{
 		GroupID: new("g"), MemberID: new("a"), ShareSessionEpoch: m.epoch, IsRenewAck: typ == share.Renew,
 		Topics: []kmsg.ShareAcknowledgeRequestTopic{
-			{TopicID: m.topic, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{{AcknowledgementBatches: batches}}},
+			{TopicID: m.topic, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{
+				{AcknowledgementBatches: batches},
+			}},
 		},
 	})
 	return err

@@ -12,6 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+type streamsSubtopology = kmsg.StreamsGroupHeartbeatRequestTopologySubtopology
+
 const noDelay = "group.streams.initial.rebalance.delay.ms=0"
 
 var streamsProbes = withCoordinators([]probe{
@@ -27,7 +29,9 @@ var streamsProbes = withCoordinators([]probe{
 		advance(8)
 		return len(c.describeStreams().Members) == 0
 	}},
-	{"streams.initial.rebalance.delay.ms=0", "", 1, func(c *cluster) bool { return len(c.joinStreams("a").ActiveTasks) > 0 }},
+	{"streams.initial.rebalance.delay.ms=0", "", 1, func(c *cluster) bool {
+		return len(c.joinStreams("a").ActiveTasks) > 0
+	}},
 	{"streams.assignment.interval.ms=10000", noDelay, 1, func(c *cluster) bool {
 		c.joinStreams("a")
 		advance(2)
@@ -40,7 +44,9 @@ var streamsProbes = withCoordinators([]probe{
 		advance(2)
 		return len(c.joinStreams("b").StandbyTasks) > 0
 	}},
-	{"streams.rack.aware.assignment.tags=zone", noDelay, 1, func(c *cluster) bool { return len(c.joinStreams("a").Status) > 0 }},
+	{"streams.rack.aware.assignment.tags=zone", noDelay, 1, func(c *cluster) bool {
+		return len(c.joinStreams("a").Status) > 0
+	}},
 	streamsBound("min.assignment.interval.ms=500", "assignment.interval.ms=0"),
 	streamsBound("max.assignment.interval.ms=2000", "assignment.interval.ms=3000"),
 	streamsBound("min.heartbeat.interval.ms=6000", "heartbeat.interval.ms=5500"),
@@ -52,7 +58,10 @@ var streamsProbes = withCoordinators([]probe{
 
 // streamsBound returns the probe of a broker's limit that rejects a group setting.
 func streamsBound(limit, rejected string) probe {
-	return probe{"group.streams." + limit, "", 1, fails(alterRequest(kmsg.ConfigResourceTypeGroupConfig, "g", "streams."+rejected))}
+	return probe{
+		"group.streams." + limit, "", 1, fails(alterRequest(kmsg.ConfigResourceTypeGroupConfig, "g",
+			"streams."+rejected)),
+	}
 }
 
 // streamsJoin has a stateful task. Its source topic doubles as the changelog, so that no topic is missing.
@@ -61,7 +70,7 @@ func streamsJoin(member string) *kmsg.StreamsGroupHeartbeatRequest {
 	return &kmsg.StreamsGroupHeartbeatRequest{
 		Version: 1, Group: "g", MemberID: member, ProcessID: &member, RebalanceTimeoutMillis: 60_000,
 		ActiveTasks: none, StandbyTasks: none, WarmupTasks: none,
-		Topology: &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: []kmsg.StreamsGroupHeartbeatRequestTopologySubtopology{
+		Topology: &kmsg.StreamsGroupHeartbeatRequestTopology{Subtopologies: []streamsSubtopology{
 			{SourceTopics: []string{"t"}, StateChangelogTopics: []kmsg.TopicInfo{{Topic: "t"}}},
 		}},
 	}
@@ -92,7 +101,9 @@ var telemetryProbes = []probe{
 	{"client.telemetry.otlp.headers=Authorization=Bearer%20a", withCollector, 1, func(c *cluster) bool {
 		return c.exportedPushes("Bearer a") == 3
 	}},
-	{"client.telemetry.max.bytes.per.second=2000", withCollector, 1, func(c *cluster) bool { return c.exportedPushes("") == 1 }},
+	{"client.telemetry.max.bytes.per.second=2000", withCollector, 1, func(c *cluster) bool {
+		return c.exportedPushes("") == 1
+	}},
 	{"telemetry.max.bytes=1", withCollector, 1, func(c *cluster) bool { return c.exportedPushes("") == 0 }},
 }
 

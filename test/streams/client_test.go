@@ -48,9 +48,13 @@ func newApp(t *testing.T, addr, name string, groupSettings ...string) *app {
 	}
 	for _, setting := range groupSettings {
 		key, value, _ := strings.Cut(setting, "=")
-		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: &value})
+		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			Name: key, Value: &value,
+		})
 	}
-	a.until(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}}, "")
+	a.until(&kmsg.IncrementalAlterConfigsRequest{
+		Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource},
+	}, "")
 	a.createTopic(name, 2)
 	a.until(&kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{name}}, "")
 	a.until(&kmsg.ListGroupsRequest{}, "")
@@ -226,6 +230,8 @@ func (a *app) fetch(member *string, epoch int32) *kmsg.OffsetFetchRequest {
 
 func (a *app) list(step string) {
 	groups := a.send(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse)
-	groups.Groups = slices.DeleteFunc(groups.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return g.Group != a.name })
+	groups.Groups = slices.DeleteFunc(groups.Groups, func(g kmsg.ListGroupsResponseGroup) bool {
+		return g.Group != a.name
+	})
 	a.note(step, summary(groups))
 }

@@ -40,7 +40,9 @@ func invalidRequests(a *app) {
 	join("with an empty instance id", func(r heartbeat) { r.InstanceID = new("") })
 	join("without a timeout", func(r heartbeat) { r.RebalanceTimeoutMillis = -1 })
 	join("without task lists", unchanged)
-	join("with tasks", func(r heartbeat) { r.ActiveTasks = []kmsg.TaskIDs{{SubtopologyID: "0", Partitions: []int32{0}}} })
+	join("with tasks", func(r heartbeat) {
+		r.ActiveTasks = []kmsg.TaskIDs{{SubtopologyID: "0", Partitions: []int32{0}}}
+	})
 	join("without a topology", func(r heartbeat) { r.Topology = nil })
 	join("with a topology at epoch 1", epoch(1))
 	for _, n := range []int32{1, -1, -2, -3} {
@@ -57,7 +59,9 @@ func invalidRequests(a *app) {
 	topology("with a sized changelog",
 		subtopology{SourceTopics: source, StateChangelogTopics: []kmsg.TopicInfo{{Topic: "log", NumPartitions: 2}}})
 	topology("with a loop",
-		subtopology{RepartitionSinkTopics: []string{"loop"}, RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "loop"}}})
+		subtopology{
+			RepartitionSinkTopics: []string{"loop"}, RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "loop"}},
+		})
 	topology("with an unwritten repartition topic",
 		subtopology{SourceTopics: source, RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "unwritten"}}})
 	a.step("describe", a.describe())
@@ -70,11 +74,15 @@ func membership(a *app) {
 	x.beat("joins")
 	x.beat("confirms")
 	x.beat("is idle", unchanged)
-	a.step("describe", with(a.describe(), func(r *kmsg.StreamsGroupDescribeRequest) { r.IncludeTopologyDescription = true }))
+	a.step("describe", with(a.describe(), func(r *kmsg.StreamsGroupDescribeRequest) {
+		r.IncludeTopologyDescription = true
+	}))
 	x.beat("is ahead", epoch(9))
 	x.beat("is behind", epoch(1))
 	x.beat("sends one list", func(r heartbeat) { r.StandbyTasks = nil })
-	x.beat("reports an unknown task", func(r heartbeat) { r.ActiveTasks = []kmsg.TaskIDs{{SubtopologyID: "0", Partitions: []int32{2}}} })
+	x.beat("reports an unknown task", func(r heartbeat) {
+		r.ActiveTasks = []kmsg.TaskIDs{{SubtopologyID: "0", Partitions: []int32{2}}}
+	})
 	x.beat("is unknown", func(r heartbeat) { r.MemberID = "unknown" })
 	y.beat("joins")
 	a.list("list")
@@ -138,12 +146,16 @@ func copartitioning(a *app) {
 	}}
 	a.member("a").beat("joins unequal sources")
 	a.topology = []subtopology{
-		{SubtopologyID: "0", SourceTopics: []string{"three"}, RepartitionSinkTopics: []string{"joined", "fixed", "free"}},
+		{SubtopologyID: "0", SourceTopics: []string{"three"}, RepartitionSinkTopics: []string{
+			"joined", "fixed", "free",
+		}},
 		{
 			SubtopologyID: "1", SourceTopics: []string{a.name},
-			RepartitionSourceTopics: []kmsg.TopicInfo{{Topic: "joined"}, {Topic: "fixed", NumPartitions: 5}, {Topic: "free"}},
-			StateChangelogTopics:    []kmsg.TopicInfo{{Topic: "store"}},
-			CopartitionGroups:       []copartition{{SourceTopics: []int16{0}, RepartitionSourceTopics: []int16{0}}},
+			RepartitionSourceTopics: []kmsg.TopicInfo{
+				{Topic: "joined"}, {Topic: "fixed", NumPartitions: 5}, {Topic: "free"},
+			},
+			StateChangelogTopics: []kmsg.TopicInfo{{Topic: "store"}},
+			CopartitionGroups:    []copartition{{SourceTopics: []int16{0}, RepartitionSourceTopics: []int16{0}}},
 		},
 	}
 	a.member("a").beat("joins a source and a repartition topic", func(r heartbeat) { r.Group = "other" })
@@ -227,7 +239,9 @@ func offsets(a *app) {
 	a.step("commit at a newer epoch", a.commit("a", 9, kept))
 	a.step("commit of an unknown member", a.commit("c", x.epoch, kept))
 	a.step("commit of an administrator", a.commit("", -1, kept))
-	a.step("commit with version 8", with(a.commit("a", x.epoch, kept), func(r *kmsg.OffsetCommitRequest) { r.Version = 8 }))
+	a.step("commit with version 8", with(a.commit("a", x.epoch, kept), func(r *kmsg.OffsetCommitRequest) {
+		r.Version = 8
+	}))
 	a.step("fetch", a.fetch(new("a"), x.epoch))
 	a.step("fetch at an older epoch", a.fetch(new("a"), first))
 	a.step("fetch of an unknown member", a.fetch(new("c"), first))
@@ -239,9 +253,12 @@ func offsets(a *app) {
 	}, "").(*kmsg.InitProducerIDResponse)
 	inTxn := func(member string, epoch, partition int32) kmsg.Request {
 		return &kmsg.TxnOffsetCommitRequest{
-			Version: 5, TransactionalID: a.name, Group: a.name, ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch,
-			MemberID: member, Generation: epoch, Topics: []kmsg.TxnOffsetCommitRequestTopic{{
-				Topic: a.name, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Partition: partition, Offset: 8}},
+			Version: 5, TransactionalID: a.name, Group: a.name, ProducerID: p.ProducerID,
+			ProducerEpoch: p.ProducerEpoch,
+			MemberID:      member, Generation: epoch, Topics: []kmsg.TxnOffsetCommitRequestTopic{{
+				Topic: a.name, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{
+					{Partition: partition, Offset: 8},
+				},
 			}},
 		}
 	}

@@ -15,7 +15,8 @@ const recording = "testdata/kafka.txt"
 
 // differences has Stele's result for the steps in which it deliberately differs from Kafka.
 var differences = map[string]string{
-	"members: a repeats its previous epoch": "MemberEpoch=3 " + parameters + " ActiveTasks[{SubtopologyID=0 Partitions#1}]",
+	"members: a repeats its previous epoch": "MemberEpoch=3 " + parameters +
+		" ActiveTasks[{SubtopologyID=0 Partitions#1}]",
 	"epochs: c brings a new topology to the empty group": "MemberEpoch=6 " + parameters +
 		" ActiveTasks[{SubtopologyID=changed Partitions#2}]",
 }
