@@ -14,7 +14,10 @@ var update = flag.Bool("update", false, "rewrite "+recording+" with Kafka's resp
 
 func TestKafka(t *testing.T) {
 	m := newMatrix()
-	kafka, err := reference.NewNode(t.Context(), t.TempDir(), "", m.settings()...)
+	kafka, err := reference.NewNode(t.Context(), t.TempDir(), "", append(m.settings(), reference.TelemetrySetting)...)
+	if err == nil {
+		err = kafka.AddTelemetryPlugin(t.Context())
+	}
 	if err != nil {
 		t.Fatal(err)
 	}

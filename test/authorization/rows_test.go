@@ -413,6 +413,8 @@ func clusterRows() []row {
 	}
 	return []row{
 		fixed("", &kmsg.ApiVersionsRequest{Version: 2}),
+		fixed("", &kmsg.GetTelemetrySubscriptionsRequest{}),
+		fixed("", &kmsg.PushTelemetryRequest{ClientInstanceID: [16]byte{1}}),
 		fixed("", endpoints(1), onCluster(describe)).on(wire.ScopeBroker),
 		fixed("", endpoints(2), onCluster(alter)).on(wire.ScopeController),
 		api("", func(x *target) kmsg.Request {

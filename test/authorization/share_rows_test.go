@@ -44,13 +44,17 @@ func shareRows() []row {
 		api("", func(x *target) kmsg.Request {
 			return &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{
 				GroupID: x.group(),
-				Topics:  []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: x.topic() + "-absent", Partitions: []int32{0}}},
+				Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{
+					{Topic: x.topic() + "-absent", Partitions: []int32{0}},
+				},
 			}}}
 		}, onGroup(describe), onTopic(describe)),
 		api("", func(x *target) kmsg.Request {
-			return &kmsg.AlterShareGroupOffsetsRequest{GroupID: x.group(), Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
-				{Topic: x.topic(), Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{}}},
-			}}
+			return &kmsg.AlterShareGroupOffsetsRequest{
+				GroupID: x.group(), Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
+					{Topic: x.topic(), Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{}}},
+				},
+			}
 		}, onGroup(read), onTopic(read)),
 		api("", func(x *target) kmsg.Request {
 			return &kmsg.DeleteShareGroupOffsetsRequest{

@@ -56,6 +56,7 @@ type stele struct {
 func startStele(t *testing.T, settings ...string) *stele {
 	c, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: append([]string{
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
+		"client.telemetry.otlp.url=http://127.0.0.1:1", // no client has a subscription, so nothing is sent
 	}, settings...)})
 	if err != nil {
 		t.Fatal(err)

@@ -39,10 +39,13 @@ func TestStreamsGroupUsesTheMembersPermissions(t *testing.T) {
 	admin[kmsg.Response](c.server, &kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{"g"}})
 	admin[kmsg.Response](c.server, commit(9, "g", "open", [16]byte{}))
 	join := joinStreams("g", "open")
-	join.Topology.Subtopologies[0].StateChangelogTopics = []kmsg.TopicInfo{{Topic: "log"}, {Topic: "invalid", ReplicationFactor: 9}}
+	join.Topology.Subtopologies[0].StateChangelogTopics = []kmsg.TopicInfo{
+		{Topic: "log"}, {Topic: "invalid", ReplicationFactor: 9},
+	}
 	status := func(text string) func() bool {
 		return func() bool {
-			return strings.Contains(fmt.Sprint(c.expect("alice", "", join, nil).(*kmsg.StreamsGroupHeartbeatResponse).Status), text)
+			resp := c.expect("alice", "", join, nil).(*kmsg.StreamsGroupHeartbeatResponse)
+			return strings.Contains(fmt.Sprint(resp.Status), text)
 		}
 	}
 	testutil.Until(t, "a denial", status("Unauthorized to CREATE on topics invalid, log."))

@@ -27,11 +27,15 @@ type Difference struct {
 var Accepted = []Difference{
 	{"message-text", "The wording of error messages and config documentation differs", "These texts are for people; clients act on the error code", always,
 		func(f Finding) bool {
-			return f.ends("ErrorMessage", "Documentation") && f.Kafka != null && f.Stele != null && (f.Kafka == `""`) == (f.Stele == `""`)
+			return f.ends("ErrorMessage", "AcknowledgeErrorMessage", "StatusDetail", "Documentation") && f.Kafka != null && f.Stele != null && (f.Kafka == `""`) == (f.Stele == `""`)
 		}},
 	{"message-missing", "One server returns an error message where the other returns a null or empty one", "The error codes are equal; Stele omits only messages that restate the code", always,
 		func(f Finding) bool {
-			return f.ends("ErrorMessage") && (f.Kafka == null || f.Stele == null || f.Kafka == `""` || f.Stele == `""`) && f.kafkaInt("ErrorCode") != 0 && f.steleInt("ErrorCode") != 0
+			code := "ErrorCode"
+			if f.ends("AcknowledgeErrorMessage") {
+				code = "AcknowledgeErrorCode"
+			}
+			return f.ends("ErrorMessage", "AcknowledgeErrorMessage") && (f.Kafka == null || f.Stele == null || f.Kafka == `""` || f.Stele == `""`) && f.kafkaInt(code) != 0 && f.steleInt(code) != 0
 		}},
 	{"order", "The order of topics, partitions, groups, configs or members in a response differs", "Kafka uses hash order or lists rejected entries separately; Stele keeps the request order or sorts by name", always,
 		func(f Finding) bool { return strings.HasSuffix(f.bare(), " (order)") }},
@@ -164,9 +168,9 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 44 && f.kafkaInt("ErrorCode") == -1 && f.steleInt("ErrorCode") == 42
 		}},
-	{"own-addresses", "Configs that hold a server's address, directory or ID differ", "The values are specific to each server", always,
+	{"own-addresses", "Configs that hold a server's address, directory, ID or telemetry plug-in differ", "The values are specific to each server", always,
 		func(f Finding) bool {
-			return f.Key == 32 && f.ends("Value") && slices.Contains(ownSettings, f.kafkaText("Name"))
+			return f.Key == 32 && (f.ends("Value") && slices.Contains(ownSettings, f.kafkaText("Name")) || f.eitherText("Name") == "metric.reporters")
 		}},
 	{"own-settings", "Some broker configs exist on only one server", "Stele adds its own configs and omits those of features that it lacks", always,
 		func(f Finding) bool {
@@ -192,6 +196,49 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 55 && f.ends("ReplicaDirectoryID") && strings.Trim(f.Kafka, "0") == ""
 		}},
+	{"heartbeat-sooner", "A member of a share or streams group waits for its first partitions or for internal topics: Stele returns a shorter heartbeat interval", "The member gets its assignment as soon as there is one", rare,
+		func(f Finding) bool {
+			return (f.Key == 76 || f.Key == 88) && f.at("HeartbeatIntervalMillis") && f.steleInt("HeartbeatIntervalMillis") > 0 && f.steleInt("HeartbeatIntervalMillis") <= 1000
+		}},
+	{"assignment-repeated", "A share group member sends its previous epoch: Stele returns the assignment again", "The member has missed a response, which may have had a new assignment", always,
+		func(f Finding) bool {
+			req, ok := f.Request.(*kmsg.ShareGroupHeartbeatRequest)
+			return ok && f.at("Assignment") && f.Kafka == null && req.MemberEpoch > 0 && int64(req.MemberEpoch) < f.steleInt("MemberEpoch")
+		}},
+	{"acknowledgements-overlap", "An acknowledgement batch starts at the last offset of the previous one: Kafka returns INVALID_RECORD_STATE", "Stele returns INVALID_REQUEST, as both do for any larger overlap", always,
+		func(f Finding) bool {
+			return (f.Key == 78 || f.Key == 79) && f.ends("ErrorCode", "AcknowledgeErrorCode") && f.Stele == "42" &&
+				strings.Contains(f.steleText("ErrorMessage")+f.steleText("AcknowledgeErrorMessage"), "not overlap") && f.Kafka == "121"
+		}},
+	{"batch-size", "ShareFetch with a batch size below 1: Kafka returns an empty range, and then one for each batch", "Stele does not split the acquired records", rare,
+		func(f Finding) bool {
+			req, ok := f.Request.(*kmsg.ShareFetchRequest)
+			return ok && req.BatchSize <= 0 && strings.Contains(f.Path, "AcquiredRecords")
+		}},
+	{"state-without-group", "A request to the share coordinator has an empty group ID: Kafka returns an empty response", "Stele returns INVALID_REQUEST for each partition", rare,
+		func(f Finding) bool {
+			return f.Key >= 83 && f.Key <= 87 && f.at("Topics[]") && f.Kafka == absent && textOf(reflect.ValueOf(f.Request).Elem().Interface(), "GroupID") == ""
+		}},
+	{"unknown-share-partition", "DescribeShareGroupOffsets of a partition that does not exist: Kafka does not respond within seconds", "Stele reports at once that the partition has no offset", rare,
+		func(f Finding) bool { return f.Key == 90 && f.Odd && f.at("(fate)") && f.Kafka == "silent" }},
+	{"unknown-complete-count", "After WriteShareGroupState v0, which has no count of completed records, Kafka's summary has a count of 0", "Stele reports -1 for unknown, so that no wrong lag is computed", always,
+		func(f Finding) bool {
+			return f.Key == 87 && f.ends("DeliveryCompleteCount") && f.Kafka == "0" && f.Stele == "-1"
+		}},
+	{"unread-share-partition", "DescribeShareGroupOffsets of a partition that no leader has read since its offset was set: Kafka returns leader epoch 0", "Stele returns -1, because the epoch is unknown", always,
+		func(f Finding) bool { return f.Key == 90 && f.ends("LeaderEpoch") && f.Kafka == "0" && f.Stele == "-1" }},
+	{"empty-share-group", "DescribeShareGroupOffsets with an empty group ID: Kafka returns no offsets or UNKNOWN_SERVER_ERROR", "Stele returns INVALID_GROUP_ID, as both do in the other share group APIs", always,
+		func(f Finding) bool {
+			return f.Key == 90 && f.at("Groups[].ErrorCode") && f.Stele == "24" && f.steleText("GroupID") == ""
+		}},
+	{"changelog-partitions", "StreamsGroupDescribe of a group that has just been created: Kafka reports 0 partitions for a changelog topic", "Stele reports the number of partitions that the topology needs", always,
+		func(f Finding) bool {
+			return f.Key == 89 && f.ends("StateChangelogTopics[].NumPartitions") && f.Kafka == "0"
+		}},
+	{"invalid-metrics", "PushTelemetry with metrics that cannot be decompressed or are not OTLP: Kafka passes them to its plug-in", "Stele adds the client's identity to the metrics, so it returns INVALID_RECORD", rare,
+		func(f Finding) bool {
+			return f.Key == 72 && (f.Odd || f.Malformed) && f.at("ErrorCode") && f.Kafka == "0" && f.Stele == "87"
+		}},
 }
 
 // Values of Difference.Rare.
@@ -208,9 +255,14 @@ const (
 	absent = "(absent)"
 )
 
-// NodeKeys lists the API keys that are compared. It excludes the transaction coordinator, security, newer group
-// protocol share group and streams group APIs; test/queues and test/streams compare the last two.
-var NodeKeys = []int16{0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 27, 32, 33, 35, 37, 42, 44, 47, 48, 49, 55, 57, 60, 61, 74, 75}
+// NodeKeys lists the API keys that are compared. It excludes the transaction coordinator, security and KIP-848 APIs.
+var NodeKeys = slices.Concat(FirstKeys, LastKeys)
+
+// LastKeys lists the APIs of client telemetry, share groups and streams groups.
+var LastKeys = []int16{71, 72, 76, 77, 78, 79, 83, 84, 85, 86, 87, 88, 89, 90, 91, 92, 93}
+
+// FirstKeys lists the other APIs that are compared.
+var FirstKeys = []int16{0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 27, 32, 33, 35, 37, 42, 44, 47, 48, 49, 55, 57, 60, 61, 74, 75}
 
 var ownSettings = []string{"listeners", "advertised.listeners", "log.dirs", "log.dir", "controller.quorum.voters", "controller.quorum.bootstrap.servers", "node.id", "broker.id"}
 
@@ -310,6 +362,9 @@ func negativeLimit(req *kmsg.FetchRequest) bool {
 
 // namesTwice reports whether any collection in a request has a duplicate name.
 func namesTwice(req kmsg.Request) bool {
+	if slices.Contains(LastKeys, req.Key()) {
+		return repeats(reflect.ValueOf(req).Elem())
+	}
 	byID := (req.Key() == produce || req.Key() == fetch) && req.GetVersion() >= 13 // these versions omit names
 	return twice(reflect.ValueOf(req).Elem(), byID)
 }
@@ -362,6 +417,40 @@ func twice(v reflect.Value, byID bool) bool {
 		}
 	}
 	return false
+}
+
+// repeats reports whether a list in v has two entries with the same name. Acknowledgements are not names, and do not count.
+func repeats(v reflect.Value) bool {
+	switch v = reflect.Indirect(v); v.Kind() {
+	case reflect.Struct:
+		for field, value := range v.Fields() {
+			if field.Name != "UnknownTags" && field.Name != "Metrics" && !strings.HasPrefix(field.Name, "Acknowledge") && repeats(value) {
+				return true
+			}
+		}
+	case reflect.Slice:
+		for i, entry := range v.Seq2() {
+			for k := range int(i.Int()) {
+				if reflect.DeepEqual(identity(v.Index(k)), identity(entry)) {
+					return true
+				}
+			}
+			if repeats(entry) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// identity returns the name of a list entry, or the entry if it has none.
+func identity(entry reflect.Value) any {
+	for _, name := range []string{"Topic", "TopicID", "Partition", "GroupID", "SubtopologyID", "Key"} {
+		if entry.Kind() == reflect.Struct && entry.FieldByName(name).IsValid() {
+			return entry.FieldByName(name).Interface()
+		}
+	}
+	return entry.Interface()
 }
 
 // nameAndID reports whether a request may refer to one topic by both name and ID.

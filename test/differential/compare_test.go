@@ -40,8 +40,8 @@ func (p *pairs) same(kind, kafka, stele string) bool {
 // idFields maps the fields that hold server-generated IDs to the kind of ID.
 var idFields = map[string]string{
 	"MemberID": "member", "LeaderID": "member", "ClusterID": "cluster", "ProducerID": "producer",
-	"SessionID": "session",
-	"Port":      "port", "LogDir": "directory", "Dir": "directory",
+	"SessionID": "session", "SubscriptionID": "subscription",
+	"Port": "port", "LogDir": "directory", "Dir": "directory",
 }
 
 // times lists the fields that may hold a reading of the server's clock.
@@ -189,12 +189,13 @@ func rejectedByOne(kafka, stele reflect.Value) bool {
 }
 
 // unset reports whether an ID is a sentinel that must match exactly. Valid producer IDs start at 0, others at 1.
+// Subscription IDs are checksums.
 func unset(v reflect.Value, kind string) bool {
 	switch v.Kind() {
 	case reflect.String:
 		return v.Len() == 0
 	case reflect.Int16, reflect.Int32, reflect.Int64:
-		return v.Int() < 0 || v.Int() == 0 && kind != "producer"
+		return v.Int() < 0 && kind != "subscription" || v.Int() == 0 && kind != "producer"
 	}
 	return false
 }
@@ -255,7 +256,8 @@ func text(v reflect.Value) string {
 }
 
 // names lists the fields that identify an element of a collection.
-var names = []string{"Topic", "MemberID", "TopicID", "Partition", "Group", "Name", "ResourceType", "ResourceName",
+var names = []string{"Topic", "MemberID", "TopicID", "Partition", "Group", "GroupID", "Name", "ResourceType",
+	"ResourceName",
 	"Key", "NodeID", "ApiKey", "InstanceID", "ClientID", "ProducerID",
 	"EntityType", "ReplicaID", "Feature", "ConfigName", "Source", "PrincipalType"}
 

@@ -99,7 +99,7 @@ var clientID = "differential"
 // readers lists the read-only APIs. They are retried on a mismatch, because an earlier change may still be propagating.
 var readers = map[int16]bool{
 	2: true, 3: true, 9: true, 10: true, 15: true, 16: true, 18: true, 23: true, 32: true, 35: true, 48: true, 55: true,
-	60: true, 74: true, 75: true,
+	60: true, 74: true, 75: true, 77: true, 87: true, 89: true, 90: true,
 }
 
 // waits lists the retriable errors that mean a leader (5 to 7, 13), coordinator (14 to 16) or controller (41) is not

@@ -160,11 +160,22 @@ func (r *run) elect() {
 	})
 }
 
-// alone lists the APIs whose responses depend on other lanes, and which therefore run serially.
-var alone = map[int16]bool{3: true, 16: true, 32: true, 35: true, 48: true, 74: true, 75: true}
+// alone lists the APIs whose responses depend on other lanes, and which therefore run serially. An invalid range
+// in WriteShareGroupState makes Kafka fail the other writes in its batch.
+var alone = map[int16]bool{
+	3: true, 16: true, 32: true, 35: true, 48: true, 71: true, 72: true, 74: true, 75: true, 85: true,
+}
 
-// everything runs the scenarios, then valid, mutated and malformed requests for each key and version.
+// everything runs all lanes. Those of LastKeys come last, because their groups and subscriptions would show in the
+// listings that other lanes compare, and change there as sessions expire.
 func (r *run) everything() {
+	r.phase(FirstKeys, false)
+	r.electShareCoordinator()
+	r.phase(LastKeys, true)
+}
+
+// phase runs the scenarios, then valid, mutated and malformed requests for each key and version.
+func (r *run) phase(keys []int16, last bool) {
 	var first, then []func()
 	add := func(apart bool, fn func()) {
 		if apart {
@@ -174,9 +185,11 @@ func (r *run) everything() {
 		}
 	}
 	for _, s := range scenarios {
-		add(s.alone, func() { r.play(s) })
+		if s.last == last {
+			add(s.alone, func() { r.play(s) })
+		}
 	}
-	for _, key := range NodeKeys {
+	for _, key := range keys {
 		if _, ok := r.versions[key]; ok {
 			add(alone[key], func() { r.generate(key, "", (*lane).fill) })
 		}
@@ -185,7 +198,7 @@ func (r *run) everything() {
 	r.atOnce(then)
 	// Scenario requests count towards coverage too, and many of them fail by design.
 	first, then = nil, nil
-	for _, key := range NodeKeys {
+	for _, key := range keys {
 		if _, ok := r.versions[key]; ok {
 			add(alone[key], func() { r.generate(key, "-more", (*lane).topUp) })
 		}
@@ -225,7 +238,8 @@ type scenario struct {
 	name  string
 	needs []int16 // required API keys
 	alone bool
-	turns int // number of runs, each with random versions
+	last  bool // runs with LastKeys
+	turns int  // number of runs, each with random versions
 	play  func(l *lane)
 }
 
@@ -273,7 +287,7 @@ func (r *run) broke(what string) {
 var errLate = errors.New("out of time")
 
 // late reports whether the run has exceeded its time budget.
-func (r *run) late() bool { return time.Since(r.began) > 215*time.Second }
+func (r *run) late() bool { return time.Since(r.began) > 260*time.Second }
 
 // generate calls each for every version of an API.
 func (r *run) generate(key int16, what string, each func(l *lane, f *fixture, key, version int16)) {

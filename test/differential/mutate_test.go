@@ -83,6 +83,9 @@ func fieldsOf(v reflect.Value, name string, found *[]place) {
 		}
 	default:
 		*found = append(*found, place{name, v})
+		if v.Kind() == reflect.Pointer && v.Elem().Kind() == reflect.Struct {
+			fieldsOf(v.Elem(), name, found)
+		}
 	}
 }
 
@@ -98,6 +101,11 @@ func (l *lane) strangeName(key int16, field string) string {
 	if strings.HasPrefix(name, "__") && slices.Contains([]int16{1, 2, 20, 23, 37}, key) {
 		// Avoid the internal topic: all lanes write to it, and deleting or expanding it would break the coordinator.
 		name = "no-such-topic"
+	}
+	if slices.Contains(LastKeys, key) && (strings.HasPrefix(field, "Group") && name != "" ||
+		key == 88 && validTopic.MatchString(name+"-suffix") && strings.IndexAny(name, "._") != 0 && name != "") {
+		// The servers initialize such a group, or create such a topic, in the background.
+		return l.fresh(name)
 	}
 	if strings.HasPrefix(field, "Group") && name != "" {
 		return name + "-" + strings.ReplaceAll(l.name, "/", ".")

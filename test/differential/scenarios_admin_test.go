@@ -22,7 +22,8 @@ func init() {
 		scenario{name: "resources", needs: []int16{74, 44}, alone: true, turns: 2, play: resourcesPlay},
 		scenario{name: "topic-partitions", needs: []int16{75}, alone: true, turns: 3, play: topicPartitionsPlay},
 		scenario{name: "frames", turns: 2, play: framesPlay},
-		scenario{name: "tags", alone: true, turns: 1, play: tagsPlay},
+		scenario{name: "tags", alone: true, turns: 1, play: func(l *lane) { tagsPlay(l, FirstKeys) }},
+		scenario{name: "last-tags", last: true, play: func(l *lane) { tagsPlay(l, LastKeys) }},
 	)
 }
 
@@ -364,9 +365,9 @@ func framesPlay(l *lane) {
 }
 
 // tagsPlay adds unknown tagged fields, which must be skipped, to the header and body of every flexible version.
-func tagsPlay(l *lane) {
+func tagsPlay(l *lane, keys []int16) {
 	f := l.fixture()
-	for _, key := range NodeKeys {
+	for _, key := range keys {
 		served, ok := l.versions[key]
 		if !ok {
 			continue

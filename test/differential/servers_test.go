@@ -5,6 +5,8 @@ package differential
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,6 +23,10 @@ var settings = []string{
 	"group.initial.rebalance.delay.ms=0",
 	"offsets.topic.num.partitions=1",
 	"transaction.state.log.num.partitions=1",
+	"share.coordinator.state.topic.num.partitions=1",
+	"group.share.assignment.interval.ms=0",
+	"group.streams.assignment.interval.ms=0",
+	"group.streams.initial.rebalance.delay.ms=0",
 	"log.retention.ms=-1",
 	// Kafka's controller resigns when a handler throws, so make re-election fast.
 	"controller.quorum.election.timeout.ms=50",
@@ -38,7 +44,11 @@ func servers(ctx context.Context, t *testing.T, both bool) (addrs [2]string) {
 		addrs[1] = startStele(ctx, t, stele)
 		return addrs
 	}
-	node, err := reference.NewNode(ctx, filepath.Join(t.TempDir(), "kafka"), "", settings...)
+	node, err := reference.NewNode(ctx, filepath.Join(t.TempDir(), "kafka"), "",
+		append(settings, reference.TelemetrySetting)...)
+	if err == nil {
+		err = node.AddTelemetryPlugin(ctx)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +75,9 @@ func startStele(ctx context.Context, t *testing.T, path string) string {
 		"--set", fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", addr, ports[1]),
 		"--set", fmt.Sprintf("controller.quorum.voters=1@127.0.0.1:%d", ports[1]),
 		"--set", fmt.Sprintf("http.listen=127.0.0.1:%d", ports[2])}
-	args = append(args, harness.SetFlags(settings...)...)
+	collector := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(collector.Close)
+	args = append(args, harness.SetFlags(append(settings, "client.telemetry.otlp.url="+collector.URL)...)...)
 	logPath := filepath.Join(os.TempDir(), "stele-differential-server.log")
 	_ = os.Remove(logPath) // the log of the previous run
 	cmd := exec.Command(path, args...)

@@ -8,7 +8,8 @@
 #                                          given here are kept in DIR/extra.properties for later starts
 #   kafka.sh serve DIR PORT CPORT          runs a node that is broker and controller, with a static voter,
 #                                          in the foreground (exec): PLAINTEXT://127.0.0.1:PORT for clients,
-#                                          CONTROLLER://127.0.0.1:CPORT for controllers; TERM stops it cleanly
+#                                          CONTROLLER://127.0.0.1:CPORT for controllers; TERM stops it cleanly;
+#                                          classes in DIR/plugins are on the class path
 #   kafka.sh tool CLASS [ARG ...]          runs a main class; a name without dots is looked up in Kafka's
 #                                          tools (TopicCommand, ConsoleConsumer, DumpLogSegments, ...)
 #   kafka.sh java [ARG ...]                runs java with the class path and the flags of tools
@@ -137,7 +138,7 @@ serve)
 	properties "$dir" "$2" "$3"
 	cp=$(classpath)
 	# shellcheck disable=SC2046,SC2086
-	exec java $server_jvm $(logged info) -cp "$cp" kafka.Kafka "$dir/server.properties"
+	exec java $server_jvm $(logged info) -cp "$cp:$dir/plugins" kafka.Kafka "$dir/server.properties"
 	;;
 tool)
 	[ $# -ge 1 ] || die "usage: kafka.sh tool CLASS [ARG ...]"
