@@ -90,25 +90,35 @@ back at any point, change --to. Name several bootstrap servers, so that one resp
 func newMigrateBackup(e *env) *cobra.Command {
 	var o serveOptions
 	cmd := &cobra.Command{
-		Use:   "backup FILE",
+		Use:   "backup [FILE]",
 		Short: "Archive this controller's metadata log",
 		Long: `Write this controller's meta.properties and metadata log to a new tar file. Run it on the node,
-while Kafka or Stele is running or not. The file includes credentials, so keep it private.`,
-		Example: "  stele migrate backup --config server.properties metadata-backup.tar",
-		Args:    cobra.ExactArgs(1),
+while Kafka or Stele is running or not. The file includes credentials, so keep it private.
+
+FILE defaults to metadata-backup-NODE-TIME.tar in the current directory. An existing file is
+never overwritten. The command fails if the log is empty, as on a controller without a vote.`,
+		Example: `  stele migrate backup --config server.properties
+  stele migrate backup --config server.properties /mnt/backups/metadata.tar`,
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.dirGiven = cmd.Flags().Changed("data-dir")
 			c, _, err := o.parse()
 			if err != nil {
 				return err
 			}
-			if err := node.BackupMetadata(vfs.OS(), c, args[0]); err != nil {
+			name := ""
+			if len(args) > 0 {
+				name = args[0]
+			}
+			backup, err := node.BackupMetadata(vfs.OS(), c, name, time.Now())
+			if err != nil {
 				return err
 			}
 			if e.output == "json" {
-				return e.json(map[string]string{"backup": args[0]})
+				return e.json(backup)
 			}
-			e.printLine("the metadata log is in %s; copy it to another host", args[0])
+			e.printLine("the metadata log up to offset %d is in %s; copy it to another host", backup.EndOffset,
+				backup.File)
 			return nil
 		},
 	}

@@ -9,7 +9,6 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -33,11 +32,14 @@ func (s *snapshot) check(o Options, r *Report) {
 	s.checkQuorum(o.To, block)
 	if o.To == Stele {
 		s.checkFeatures(block)
+	} else {
+		s.checkForKafka(block, warn)
 	}
 	s.checkSettings(o.To, block, warn)
 	if names := s.topicsWhere(func(t topic) bool { return t.tiered }); names != "" {
 		block("tiered-topic", fmt.Sprintf("%s cannot read the remote storage of %s", o.To.Name(), names),
-			"set remote.storage.enable=false, which deletes the remote records, or mirror these topics")
+			"to keep the remote records, mirror these topics; to delete them, set remote.storage.enable=false together "+
+				"with remote.log.delete.on.disable=true on each topic, and wait until its log start offsets have moved")
 	}
 	unavailable := block
 	if o.AllowUnavailable {
@@ -52,10 +54,6 @@ func (s *snapshot) check(o Options, r *Report) {
 		unavailable("min-isr", "a restart interrupts writes with acks=all to "+names+
 			" (no more replicas than min.insync.replicas)", moreReplicas)
 	}
-	if o.To == Kafka && slices.ContainsFunc(s.topics, func(t topic) bool { return t.name == ledger.Topic }) {
-		warn("events-topic", "Kafka treats "+ledger.Topic+" as an ordinary topic, which subscriptions can match",
-			"delete it after the migration")
-	}
 }
 
 type reporter func(check, summary, advice string)
@@ -68,15 +66,9 @@ func (s *snapshot) usesZooKeeper() bool {
 
 // checkQuorum finds what keeps Kafka from removing or adding voters.
 func (s *snapshot) checkQuorum(to Software, block reporter) {
-	controllers := 0
-	for _, n := range s.nodes {
-		if n.Controller != "" {
-			controllers++
-		}
-	}
 	leader, level := s.leader(), metadata.Level(s.features[metadata.FeatureMetadataVersion])
 	switch {
-	case leader == nil || s.dynamic || controllers < 2 || s.features == nil:
+	case leader == nil || s.dynamic || s.quorumKindUnknown || s.controllers() < 2 || s.features == nil:
 	case leader.Software == Stele && to == Kafka:
 		block("stele-quorum", "Stele formed this quorum, and its metadata log lacks the records that Kafka needs to "+
 			"add voters", "mirror the topics to a new Kafka cluster")
@@ -135,7 +127,7 @@ func (s *snapshot) checkSettings(to Software, block, warn reporter) {
 // checkSetting returns the problem with a node's setting, or the zero Problem.
 func checkSetting(setting admin.Setting, n Node, to Software) (p Problem, blocks bool) {
 	name := setting.Name
-	enabled := setting.Value != nil && strings.EqualFold(*setting.Value, "true")
+	enabled := setting.Value != nil && isTrue(*setting.Value)
 	def, known := config.LookupBroker(name)
 	switch {
 	case name == "controller.quorum.auto.join.enable" && enabled && n.Controller != "":
@@ -145,7 +137,9 @@ func checkSetting(setting admin.Setting, n Node, to Software) (p Problem, blocks
 	case name == "remote.log.storage.system.enable" && enabled:
 		return Problem{"tiered-storage", to.Name() + " configures remote storage differently",
 			"remove the remote.log settings from the file with which " + to.Name() + " starts"}, false
-	case to == Kafka || setting.Value == nil:
+	case to == Kafka:
+		return checkSteleSetting(def, setting), false
+	case setting.Value == nil:
 	case !known:
 		return Problem{"setting", name + " is unknown to Stele", "it will be ignored"}, false
 	case name == "metric.reporters" && *setting.Value != "" && *setting.Value != *def.Default:

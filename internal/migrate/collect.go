@@ -27,9 +27,11 @@ type snapshot struct {
 	// newestLevel is the highest metadata.version that the queried broker supports.
 	newestLevel metadata.Level
 	// dynamic is set if Kafka would read the voters from the metadata log (kraft.version 1).
-	dynamic  bool
-	settings map[int32][]admin.Setting
-	topics   []topic
+	dynamic bool
+	// quorumKindUnknown is set if dynamic could not be determined. missing then says so, if it matters.
+	quorumKindUnknown bool
+	settings          map[int32][]admin.Setting
+	topics            []topic
 	// missing lists what could not be collected.
 	missing        []string
 	decommissioned []int32 // see Options
@@ -98,12 +100,33 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 		return s, nil
 	}
 	s.readControllers(brief, access, q)
-	// Kafka's leader knows directory IDs only in a dynamic quorum. Stele's always does, so its brokers are asked.
-	s.dynamic = len(q.CurrentVoters) > 0 && q.CurrentVoters[0].ReplicaDirectoryID != [16]byte{} &&
-		(s.node(q.LeaderID).Software != Stele || !slices.ContainsFunc(probes, func(p admin.Probe) bool {
-			return p.Status != nil && !p.Status.Denied && p.Status.KRaftVersion == 0
-		}))
+	if s.node(q.LeaderID).Software == Stele {
+		s.readSteleQuorumKind(probes, o.To)
+	} else { // Kafka's leader knows directory IDs only in a dynamic quorum
+		s.dynamic = len(q.CurrentVoters) > 0 && q.CurrentVoters[0].ReplicaDirectoryID != [16]byte{}
+	}
 	return s, nil
+}
+
+// readSteleQuorumKind sets dynamic for a quorum that Stele leads. Stele changes voters at either kraft.version and
+// reports a level that Kafka would not see, so the evidence must come from the log's control records.
+func (s *snapshot) readSteleQuorumKind(probes []admin.Probe, to Software) {
+	onlyKafka := len(probes) > 0
+	for _, p := range probes {
+		if p.Status != nil && !p.Status.Denied {
+			s.dynamic = p.Status.KRaftVersion > 0
+			return
+		}
+		onlyKafka = onlyKafka && p.Status == nil && p.Err == nil
+	}
+	if onlyKafka && s.features != nil { // a Kafka broker takes this level from the control records
+		s.dynamic = s.features[metadata.FeatureKRaftVersion] > 0
+		return
+	}
+	if s.quorumKindUnknown = true; to == Kafka {
+		s.note("cannot tell whether Kafka can take over the quorum",
+			errors.New("a broker does not respond, or this user lacks DESCRIBE on the cluster"))
+	}
 }
 
 func (s *snapshot) readFeatures(ctx context.Context, d *admin.Direct) {
@@ -130,7 +153,7 @@ func (s *snapshot) readTopics(ctx context.Context, d *admin.Direct) {
 	configs, err := d.TopicConfigs(ctx, names, "min.insync.replicas", "remote.storage.enable")
 	s.note("cannot read the topics' settings", err)
 	for _, t := range d.Topics {
-		one := topic{name: *t.Topic, tiered: configs[*t.Topic]["remote.storage.enable"] == "true"}
+		one := topic{name: *t.Topic, tiered: isTrue(configs[*t.Topic]["remote.storage.enable"])}
 		one.minISR, _ = strconv.Atoi(configs[one.name]["min.insync.replicas"]) // 0 if unknown
 		for i, p := range t.Partitions {
 			if i == 0 || len(p.Replicas) < one.replicas {
@@ -203,6 +226,18 @@ func (s *snapshot) readControllers(brief func() context.Context, access admin.Co
 			n.Software = Stele
 		}
 	}
+}
+
+func isTrue(value string) bool { return strings.EqualFold(strings.TrimSpace(value), "true") }
+
+// controllers counts the nodes with the controller role.
+func (s *snapshot) controllers() (count int) {
+	for _, n := range s.nodes {
+		if n.Controller != "" {
+			count++
+		}
+	}
+	return count
 }
 
 // list returns the entries of a node's list setting.

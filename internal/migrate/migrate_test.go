@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // clusterOf parses nodes such as "kbL": the software (k, s or ?), then b for a broker, and c, V or L for a controller
@@ -123,7 +125,6 @@ func TestBlockersAndWarnings(t *testing.T) {
 	}{
 		{change: withTopic(topic{name: "t", replicas: 3, minISR: 2})},
 		{change: withTopic(topic{name: "t", replicas: 3, tiered: true}), blocker: "tiered-topic"},
-		{change: withTopic(topic{name: "t", replicas: 3, tiered: true}), options: Options{To: Kafka}, blocker: "tiered-topic"},
 		{change: withTopic(topic{name: "t", replicas: 1, minISR: 1}), blocker: "single-replica"},
 		{change: withTopic(topic{name: "t", replicas: 1}), options: Options{AllowUnavailable: true}, warning: "single-replica"},
 		{change: withTopic(topic{name: "t", replicas: 2, minISR: 2}), blocker: "min-isr"},
@@ -140,12 +141,9 @@ func TestBlockersAndWarnings(t *testing.T) {
 		{change: func(s *snapshot) { s.features[metadata.FeatureMetadataVersion]++ }, blocker: "feature-level"},
 		{change: func(s *snapshot) { s.dynamic = false }},
 		{change: func(s *snapshot) { s.dynamic, s.newestLevel = false, 25 }, blocker: "kafka-version"},
-		{change: func(s *snapshot) { s.dynamic = false }, options: Options{To: Kafka}, blocker: "stele-quorum"},
 	} {
-		s := clusterOf("sbL sbV sbV")
-		if c.options.To == "" {
-			s, c.options.To = clusterOf("kbL kbV kbV"), Stele
-		}
+		s := clusterOf("kbL kbV kbV")
+		c.options.To = Stele
 		c.change(s)
 		r := s.report(c.options)
 		checks := func(problems []Problem) (all string) {
@@ -164,5 +162,84 @@ func TestNoStepIsSafeWhileANodeIsDown(t *testing.T) {
 	t.Parallel()
 	if r := clusterOf("kbL kbV ?bV").report(Options{To: Stele}); r.Safe {
 		t.Errorf("%+v", r)
+	}
+}
+
+func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		nodes, settings  string // the settings are those of node 1
+		static           bool
+		topic            topic
+		blocker, warning string // part of the only one
+	}{
+		{nodes: "sbL sbV kbc", settings: "cluster.id=a num.partitions=3"},
+		{nodes: "sbL sbV sbV", warning: fmt.Sprint("supports metadata.version=", int(metadata.LevelLatest))},
+		{nodes: "sbL sbV kbc", static: true, blocker: "stele-quorum"},
+		{nodes: "sbL kb", static: true, warning: "controller.quorum.voters=1@host1:9093"},
+		{nodes: "sbL kb", static: true, settings: "controller.quorum.voters=1@host1:9093"},
+		{nodes: "sbL kb"},
+		{nodes: "sbL kb", settings: "log.dir.reserve.bytes=1", warning: "Kafka ignores log.dir.reserve.bytes"},
+		{nodes: "sbL kb", settings: "java.security.krb5.conf=a", warning: "-Djava.security.krb5.conf in KAFKA_OPTS"},
+		{nodes: "sbL kb", settings: "remote.log.storage.system.enable=true", warning: "tiered-storage"},
+		{nodes: "sbL kb", settings: "listeners=A://0.0.0.0:1", warning: "set advertised.listeners"},
+		{nodes: "sbL kb", settings: "listeners=A://0.0.0.0:1 advertised.listeners=A://a:1"},
+		{nodes: "sbL kb", settings: "listeners=A://:1,C://0.0.0.0:2 controller.listener.names=C"},
+		{nodes: "sbL sbV kb", settings: "sasl.mechanism.controller.protocol=SCRAM-SHA-512", blocker: "with SCRAM"},
+		{nodes: "sbL sbV kb", settings: "sasl.mechanism.controller.protocol=PLAIN"},
+		{nodes: "sbL kb", topic: topic{name: "__stele_events", replicas: 2}, warning: "events-topic"},
+		// Both Kafka and Stele reject remote.storage.enable=false on its own.
+		{nodes: "sbL kb", topic: topic{name: "t", replicas: 2, tiered: true}, blocker: "remote.log.delete.on.disable=true"},
+	} {
+		s := clusterOf(c.nodes)
+		s.dynamic, s.topics, s.settings[1] = !c.static, []topic{c.topic}, nil
+		for setting := range strings.FieldsSeq(c.settings) {
+			name, value, _ := strings.Cut(setting, "=")
+			s.settings[1] = append(s.settings[1], admin.Setting{Name: name, Value: &value})
+		}
+		only := func(problems []Problem, part string) bool {
+			return len(problems) == min(len(part), 1) && strings.Contains(fmt.Sprint(problems), part)
+		}
+		if r := s.report(Options{To: Kafka}); !only(r.Blockers, c.blocker) || !only(r.Warnings, c.warning) {
+			t.Errorf("%+v: blockers %+v, warnings %+v", c, r.Blockers, r.Warnings)
+		}
+	}
+}
+
+func TestTheWayBackIsSafeOnlyWithEvidenceOfADynamicQuorum(t *testing.T) {
+	t.Parallel()
+	stele := func(status wire.NodeStatus) admin.Probe { return admin.Probe{Status: &status} }
+	kafka, down, denied := admin.Probe{}, admin.Probe{Err: errors.New("refused")}, stele(wire.NodeStatus{Denied: true})
+	for name, c := range map[string]struct {
+		probes        []admin.Probe
+		kraftVersion  int16 // in ApiVersions
+		safe, blocked bool
+	}{
+		"Kafka formed it":             {probes: []admin.Probe{denied, stele(wire.NodeStatus{KRaftVersion: 1})}, safe: true},
+		"upgraded under Stele":        {probes: []admin.Probe{kafka, stele(wire.NodeStatus{})}, kraftVersion: 1, blocked: true},
+		"Kafka brokers see it":        {probes: []admin.Probe{kafka, kafka}, kraftVersion: 1, safe: true},
+		"Kafka brokers do not see it": {probes: []admin.Probe{kafka, kafka}, blocked: true},
+		"access is denied":            {probes: []admin.Probe{kafka, denied}, kraftVersion: 1},
+		"no broker responds":          {probes: []admin.Probe{down}, kraftVersion: 1},
+	} {
+		s := clusterOf("sL sV sV")
+		s.dynamic, s.features[metadata.FeatureKRaftVersion] = false, c.kraftVersion
+		s.readSteleQuorumKind(c.probes, Kafka)
+		if r := s.report(Options{To: Kafka}); r.Safe != c.safe || len(r.Blockers) > 0 != c.blocked {
+			t.Errorf("%s: safe %t, blockers %+v, waiting %q", name, r.Safe, r.Blockers, r.Waiting)
+		}
+	}
+}
+
+func TestEveryRemovalThatLeavesNoFaultToleranceNamesItsRisk(t *testing.T) {
+	t.Parallel()
+	var risks []string
+	for _, step := range clusterOf("kL kV kV kV").steps(Stele) {
+		if step.Tasks[len(step.Tasks)-1].Action == RemoveVoter {
+			risks = append(risks, step.Risk)
+		}
+	}
+	if want := []string{"", twoVotersRisk, fmt.Sprintf(singleVoterRisk, 1)}; !slices.Equal(risks, want) {
+		t.Errorf("%q", risks)
 	}
 }

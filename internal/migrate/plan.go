@@ -8,6 +8,8 @@ import (
 )
 
 const (
+	twoVotersRisk = "Two voters remain, and the quorum needs both. If either fails, there is no controller until " +
+		"it is back, and it cannot be removed. Do not restart them, and continue with the next steps soon."
 	singleVoterRisk = "Node %d becomes the only voter. Until a second one is added, there is no controller while " +
 		"it is down, so a broker failure leaves partitions without a leader. If its disk is lost, the quorum " +
 		"must be recovered offline. Copy the backup to another host, and do not pause the migration here."
@@ -58,9 +60,12 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 			Action: RemoveVoter, Node: n.ID, Summary: fmt.Sprintf("remove node %d from the voters", n.ID),
 			Command: fmt.Sprint("stele cluster voters remove ", n.ID),
 		}
-		if voters--; voters == 1 {
+		switch voters--; voters {
+		case 1:
 			add(fmt.Sprintf(singleVoterRisk, leader.ID), backUpTask(leader.ID), remove)
-		} else {
+		case 2:
+			add(twoVotersRisk, remove)
+		default:
 			add("", remove)
 		}
 		if n.Software != to {
@@ -84,7 +89,7 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 func backUpTask(node int32) Task {
 	return Task{
 		Action: BackUp, Node: node, Summary: fmt.Sprintf("on node %d, back up the metadata", node),
-		Command: "stele migrate backup --config server.properties metadata-backup.tar",
+		Command: "stele migrate backup --config server.properties",
 	}
 }
 

@@ -455,3 +455,29 @@ func (n *Node) releaseReserve() {
 		n.logger.Warn("disk is full; released part of the reserve file for the metadata log", "dir", n.plan.MetadataDir)
 	}
 }
+
+// lastFetchTimeout is how long the only voter delays its shutdown for brokers that do not fetch the metadata.
+const lastFetchTimeout = 2 * time.Second
+
+// awaitBrokersAsOnlyVoter lets the other brokers fetch the records of this node's controlled shutdown, which no other
+// controller could serve. A leader that missed them would keep this broker in its ISRs, and writes with acks=all would
+// wait until the node is back.
+func (n *Node) awaitBrokersAsOnlyVoter() {
+	if n.host == nil {
+		return
+	}
+	if status := n.host.Status(); !status.Active || len(status.Voters) > 1 {
+		return
+	}
+	var others []int32
+	for id, b := range n.host.Committed().Brokers().All() {
+		if id != n.id && !b.Fenced {
+			others = append(others, id)
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), lastFetchTimeout)
+	defer cancel()
+	if err := n.host.WaitObserved(ctx, others); err != nil {
+		n.logger.Warn("stopping the only voter before all brokers know of its shutdown", "cause", err)
+	}
+}

@@ -400,6 +400,7 @@ func (n *Node) Stop() {
 		if err := n.broker.ControlledShutdown(context.Background()); err != nil {
 			n.logger.Warn("controlled shutdown failed; stopping anyway", "cause", err)
 		}
+		n.awaitBrokersAsOnlyVoter()
 	}
 	n.saveMetadata()
 	n.Kill()

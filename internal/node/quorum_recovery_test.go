@@ -184,33 +184,23 @@ func TestResetOfTheOnlyVoterNeedsForce(t *testing.T) {
 	}
 }
 
-func TestOnlyTheOwnerCanReadABrokersCopyOfTheMetadata(t *testing.T) {
+// A broker that is not a voter may have the newest copy of the metadata, also if it has the controller role.
+func TestABrokerWithoutAVoteSavesAPrivateCopyOfTheMetadata(t *testing.T) {
 	t.Parallel()
-	start := func(dir string, settings ...string) *Node {
-		c, _, err := config.Parse(config.Sources{DataDir: dir, Set: append(settings,
-			"cluster.id=mine", "http.listen=", "log.dir.reserve.bytes=0", "ledger.topic.enable=false")})
+	voter := startMember(t, Options{}, 1, bothListeners)
+	for id, settings := range map[int][]string{2: brokerOnly, 3: {bothListeners}} {
+		n := startMember(t, Options{}, id, append([]string{following(voter)}, settings...)...)
+		n.Stop()
+		info, err := os.Stat(filepath.Join(n.plan.MetadataDir, savedMetadataName))
 		if err != nil {
 			t.Fatal(err)
 		}
-		n, err := Start(t.Context(), c, slog.New(slog.DiscardHandler), Options{})
-		if err != nil {
-			t.Fatal(err)
+		if mode := info.Mode().Perm(); mode != 0o600 {
+			t.Errorf("the copy of node %d has mode %v", id, mode)
 		}
-		t.Cleanup(n.Kill)
-		if err := n.Ready(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		return n
 	}
-	controller := start(t.TempDir(), "node.id=1", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0")
-	dir := t.TempDir()
-	start(dir, "node.id=2", "process.roles=broker", "listeners=PLAINTEXT://127.0.0.1:0",
-		"controller.quorum.bootstrap.servers="+controller.Addr("CONTROLLER").String()).Stop()
-	info, err := os.Stat(filepath.Join(dir, savedMetadataName))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if mode := info.Mode().Perm(); mode != 0o600 {
-		t.Errorf("the copy has mode %v", mode)
+	voter.Stop()
+	if _, err := os.Stat(filepath.Join(voter.plan.MetadataDir, savedMetadataName)); err == nil {
+		t.Error("the voter saved a copy, although it has the log")
 	}
 }

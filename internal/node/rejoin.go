@@ -182,18 +182,36 @@ func (n *Node) rejoin(t *takeover, backup string) error {
 	return nil
 }
 
+// MetadataBackup describes an archive that BackupMetadata wrote.
+type MetadataBackup struct {
+	File string `json:"backup"`
+	// EndOffset is an offset up to which the archive has the metadata log.
+	EndOffset int64 `json:"endOffset"`
+}
+
 // BackupMetadata writes a tar file with the meta.properties and the metadata log of the controller that c configures.
 // Kafka or Stele may be running: the log only grows, and the readers of a restored copy skip a torn last batch. The
-// archive includes credentials.
-func BackupMetadata(fsys vfs.FS, c *config.Broker, name string) error {
+// archive includes credentials. An empty name selects one with the node ID and now. It fails if the file exists, or if
+// the log is empty or unreadable.
+func BackupMetadata(fsys vfs.FS, c *config.Broker, name string, now time.Time) (MetadataBackup, error) {
 	if !c.HasRole("controller") {
-		return errors.New("this node does not have the controller role: run the command on a voter")
+		return MetadataBackup{}, errors.New("this node does not have the controller role: run the command on a voter")
+	}
+	if name == "" {
+		name = fmt.Sprintf("metadata-backup-%d-%s.tar", c.Int("node.id"), now.UTC().Format("20060102T150405Z"))
 	}
 	if _, err := fsys.Stat(name); err == nil {
-		return fmt.Errorf("%s exists already: choose another name", name)
+		return MetadataBackup{}, fmt.Errorf("%s exists already: choose another name", name)
 	}
-	if err := archiveMetadata(fsys, c.MetadataDir(), name); err != nil {
-		return fmt.Errorf("backing up %s: %w", c.MetadataDir(), err)
+	found, err := quorum.ReadCopy(fsys, c.MetadataDir())
+	if err == nil && found == nil {
+		err = errors.New("the metadata log is empty: run the command on a voter, with that node's configuration")
 	}
-	return nil
+	if err == nil {
+		err = archiveMetadata(fsys, c.MetadataDir(), name)
+	}
+	if err != nil {
+		return MetadataBackup{}, fmt.Errorf("backing up %s: %w", c.MetadataDir(), err)
+	}
+	return MetadataBackup{File: name, EndOffset: found.EndOffset}, nil
 }

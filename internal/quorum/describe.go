@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -182,4 +183,30 @@ func describeNodes(s *Status) []kmsg.DescribeQuorumResponseNode {
 		out = append(out, n)
 	}
 	return out
+}
+
+// observedInterval is how often WaitObserved checks the observers.
+const observedInterval = 5 * time.Millisecond
+
+// WaitObserved blocks until each of the observers with these node IDs has fetched all committed records. It fails if
+// ctx is done or the host stops.
+func (h *Host) WaitObserved(ctx context.Context, ids []int32) error {
+	end, behind := h.core.Status().HighWatermark, slices.Clone(ids)
+	for {
+		for _, o := range h.core.observers.list() {
+			if o.LogEndOffset >= end {
+				behind = slices.DeleteFunc(behind, func(id int32) bool { return id == o.ReplicaID })
+			}
+		}
+		if len(behind) == 0 {
+			return nil
+		}
+		select {
+		case <-time.After(observedInterval):
+		case <-ctx.Done():
+			return fmt.Errorf("nodes %s have not fetched the metadata up to offset %d: %w", idList(behind), end, ctx.Err())
+		case <-h.done:
+			return ErrClosed
+		}
+	}
 }

@@ -57,8 +57,12 @@ func readStopped(fsys vfs.FS, metadataDir string) (*KafkaLog, error) {
 	if err != nil {
 		return nil, err
 	}
-	if st, ok := storedState(fsys, metadataDir); ok {
-		// Skip the files that the next start would remove.
+	own, _, err := (&kafkaReader{fs: fsys, KafkaLog: KafkaLog{Dir: dir}}).stele()
+	if err != nil {
+		return nil, err
+	}
+	if st, ok := storedState(fsys, metadataDir); ok && own {
+		// Skip the files that the next start would remove. The state is obsolete if Kafka has run here since.
 		entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
 			if id, ok := parseSnapshotName(e.Name()); ok {
 				return compareSnapshots(id, st.snapshot.snapshotID()) > 0

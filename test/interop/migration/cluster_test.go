@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	stepTimeout  = 3 * time.Minute
+	stepTimeout  = 6 * time.Minute // a JVM can take three minutes to start on a loaded machine
 	pollInterval = 250 * time.Millisecond
 )
 
@@ -26,6 +26,9 @@ func must(t *testing.T, err error) {
 		t.Fatal(err)
 	}
 }
+
+// keepLogs reports whether to keep the logs of a passed test too, with every request of the clients.
+func keepLogs() bool { return os.Getenv("STELE_MIGRATION_KEEP") != "" }
 
 // node is a directory with server.properties, data/ and server.log, and the process that runs on it.
 type node struct {
@@ -39,7 +42,7 @@ func (n *node) path(name string) string { return filepath.Join(n.dir, name) }
 
 type cluster struct {
 	*testing.T
-	dir   string // kept after a failure
+	dir   string // kept after a failure, or with keepLogs
 	nodes []*node
 	flags []string // for the commands that connect to the cluster
 }
@@ -66,7 +69,7 @@ func newCluster(t *testing.T, roles ...string) *cluster {
 		for _, n := range c.nodes {
 			n.process.Kill()
 		}
-		if t.Failed() {
+		if t.Failed() || keepLogs() {
 			t.Log("the nodes' directories and logs are in", dir)
 		} else {
 			must(t, os.RemoveAll(dir))
@@ -162,6 +165,7 @@ func (c *cluster) admin(args ...string) ([]byte, error) {
 // await repeats a command against the cluster until it succeeds. It fails as soon as a node exits.
 func (c *cluster) await(args ...string) (out []byte) {
 	c.Helper()
+	logged := time.Now()
 	harness.Eventually(c.T, stepTimeout, pollInterval, func() (err error) {
 		for _, n := range c.nodes {
 			select {
@@ -171,7 +175,11 @@ func (c *cluster) await(args ...string) (out []byte) {
 			default:
 			}
 		}
-		out, err = c.admin(args...)
+		began := time.Now()
+		if out, err = c.admin(args...); err != nil && time.Since(logged) > 20*time.Second {
+			logged = time.Now()
+			c.Logf("%s still waiting: %v", began.Format(time.TimeOnly), err)
+		}
 		return err
 	})
 	return out

@@ -44,7 +44,7 @@ func TestCombinedPlaintext(t *testing.T) {
 	c.configure("PLAINTEXT", c.staticQuorum())
 	c.startKafkaCluster(func(*node) []string { return nil })
 	seeds := kgo.SeedBrokers(c.brokers()...)
-	c.roundTrip(c.client(seeds), startLoad(t, seeds))
+	c.roundTrip(c.client(seeds), startLoad(t, c.dir, seeds))
 }
 
 // TestDedicatedSecured migrates three Kafka controllers with a dynamic quorum and three brokers to Stele and back. All
@@ -96,7 +96,7 @@ func TestDedicatedSecured(t *testing.T) {
 	must(t, err)
 	c.await("migrate", "status")
 	c.roundTrip(superuser,
-		startLoad(t, seeds, dialer, kgo.SASL(scram.Auth{User: "app", Pass: "secret"}.AsSha256Mechanism())))
+		startLoad(t, c.dir, seeds, dialer, kgo.SASL(scram.Auth{User: "app", Pass: "secret"}.AsSha256Mechanism())))
 }
 
 func (c *cluster) client(options ...kgo.Opt) *kgo.Client {
@@ -225,12 +225,12 @@ func (c *cluster) perform(task migrate.Task) {
 		}
 	case migrate.BackUp:
 		n := c.nodes[task.Node-1]
-		archive := words[len(words)-1]
-		must(c.T, os.RemoveAll(n.path(archive)))
-		_, err := c.stele(n.dir, words[1:]...)
+		out, err := c.stele(n.dir, append(words[1:], "--output", "json")...)
 		must(c.T, err)
+		var written struct{ Backup string }
+		must(c.T, json.Unmarshal(out, &written))
 		restored := c.TempDir()
-		must(c.T, exec.Command("tar", "-xf", n.path(archive), "-C", restored).Run())
+		must(c.T, exec.Command("tar", "-xf", n.path(written.Backup), "-C", restored).Run())
 		report, err := c.stele(n.dir, "quorum", "report", "--config", "server.properties",
 			"--set", "log.dirs="+restored)
 		if must(c.T, err); !strings.Contains(string(report), `"records"`) {

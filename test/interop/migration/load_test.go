@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -34,14 +36,21 @@ type load struct {
 	sent     int
 	next     [partitions]int // records read from each partition of output
 	failures []error
-	phase    string
-	longest  map[string]pause // by client
+	steps    []step // the last is the current one
 }
 
-// pause is the longest wait of a client, and the step during which it ended.
-type pause struct {
-	length time.Duration
-	phase  string
+// The clients whose pauses are measured. The producer's is the time until a record is acknowledged. The reader's is the
+// time between two records of a partition, so it includes the pauses of the other two clients.
+const (
+	producerPause = iota
+	readerPause
+)
+
+// step is a step of the procedure, with the longest pauses that began during it.
+type step struct {
+	name   string
+	began  time.Time
+	pauses [2]time.Duration
 }
 
 // dialRetriable reports a refused connection as a closed one, which franz-go retries as the Java client does.
@@ -53,20 +62,30 @@ func dialRetriable(ctx context.Context, network, addr string) (net.Conn, error) 
 	return conn, err
 }
 
-// startLoad creates the topics and returns once records flow. options has the seeds and credentials.
-func startLoad(t *testing.T, options ...kgo.Opt) *load {
-	l := &load{t: t, longest: map[string]pause{}}
-	with := func(more ...kgo.Opt) []kgo.Opt {
+// startLoad creates the topics and returns once records flow. options has the seeds and credentials. The clients'
+// logs go to dir.
+func startLoad(t *testing.T, dir string, options ...kgo.Opt) *load {
+	l := &load{t: t, steps: []step{{name: "start the clients"}}}
+	level := kgo.LogLevelInfo
+	if keepLogs() {
+		level = kgo.LogLevelDebug
+	}
+	with := func(name string, more ...kgo.Opt) []kgo.Opt {
+		log, err := os.Create(filepath.Join(dir, name+".log"))
+		must(t, err)
+		t.Cleanup(func() { log.Close() })
+		now := func() string { return time.Now().Format("15:04:05.000 ") }
 		// The retry settings are those of the Java client.
 		return slices.Concat([]kgo.Opt{
 			kgo.Dialer(dialRetriable), kgo.MetadataMinAge(100 * time.Millisecond), kgo.RequestRetries(1000),
 			kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }),
 			kgo.RetryTimeout(time.Minute),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-			kgo.FetchMaxWait(500 * time.Millisecond),
+			kgo.FetchMaxWait(500 * time.Millisecond), kgo.WithLogger(kgo.BasicLogger(log, level, now)),
 		}, options, more)
 	}
-	producer, err := kgo.NewClient(with(kgo.DefaultProduceTopic("input"), kgo.ProducerLinger(50*time.Millisecond))...)
+	producer, err := kgo.NewClient(with("producer", kgo.DefaultProduceTopic("input"),
+		kgo.ProducerLinger(50*time.Millisecond))...)
 	must(t, err)
 	for _, topic := range []string{"input", "output"} {
 		harness.Eventually(t, stepTimeout, pollInterval, func() error {
@@ -74,10 +93,10 @@ func startLoad(t *testing.T, options ...kgo.Opt) *load {
 			return err
 		})
 	}
-	copier, err := kgo.NewGroupTransactSession(with(kgo.ConsumerGroup("copier"), kgo.ConsumeTopics("input"),
-		kgo.TransactionalID("copier"), kgo.DefaultProduceTopic("output"))...)
+	copier, err := kgo.NewGroupTransactSession(with("copier", kgo.ConsumerGroup("copier"),
+		kgo.ConsumeTopics("input"), kgo.TransactionalID("copier"), kgo.DefaultProduceTopic("output"))...)
 	must(t, err)
-	reader, err := kgo.NewClient(with(kgo.ConsumerGroup("reader"), kgo.ConsumeTopics("output"),
+	reader, err := kgo.NewClient(with("reader", kgo.ConsumerGroup("reader"), kgo.ConsumeTopics("output"),
 		kgo.ServerSideBalancer())...)
 	must(t, err)
 
@@ -96,9 +115,6 @@ func startLoad(t *testing.T, options ...kgo.Opt) *load {
 		reader.Close()
 	})
 	l.flows()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	clear(l.longest) // the clients waited for internal topics and for their first rebalance
 	return l
 }
 
@@ -106,24 +122,27 @@ func (l *load) fail(ctx context.Context, client string, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil && ctx.Err() == nil && len(l.failures) < 10 {
-		l.failures = append(l.failures, fmt.Errorf("%s, during %q: %w", client, l.phase, err))
+		l.failures = append(l.failures, fmt.Errorf("%s, during %q: %w", client, l.steps[len(l.steps)-1].name, err))
 	}
 }
 
-func (l *load) waited(client string, since time.Time) {
+func (l *load) waited(client int, since time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if d := time.Since(since); d > l.longest[client].length {
-		l.longest[client] = pause{d.Round(time.Millisecond), l.phase}
+	at := len(l.steps) - 1
+	for l.steps[at].began.After(since) {
+		at--
 	}
+	longest := &l.steps[at].pauses[client]
+	*longest = max(*longest, time.Since(since).Round(time.Millisecond))
 }
 
 // enter names the step that later pauses and errors are attributed to.
-func (l *load) enter(phase string) {
-	l.t.Log(time.Now().Format(time.TimeOnly), phase)
+func (l *load) enter(name string) {
+	l.t.Log(time.Now().Format(time.TimeOnly), name)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.phase = phase
+	l.steps = append(l.steps, step{name: name, began: time.Now()})
 }
 
 func (l *load) produce(running, producing context.Context, client *kgo.Client) {
@@ -132,7 +151,7 @@ func (l *load) produce(running, producing context.Context, client *kgo.Client) {
 		began, record := time.Now(), &kgo.Record{Partition: int32(i % partitions), Value: fmt.Append(nil, i)}
 		client.Produce(running, record, func(_ *kgo.Record, err error) {
 			l.fail(running, "producer", err)
-			l.waited("producer", began)
+			l.waited(producerPause, began)
 		})
 		l.mu.Lock()
 		l.sent++
@@ -169,7 +188,7 @@ func (l *load) read(ctx context.Context, client *kgo.Client) {
 		l.fail(ctx, "reader", fetches.Err())
 		for r := range fetches.RecordsAll() {
 			if !last[r.Partition].IsZero() {
-				l.waited("reader, behind the transactions", last[r.Partition])
+				l.waited(readerPause, last[r.Partition])
 			}
 			last[r.Partition] = time.Now()
 			l.mu.Lock()
@@ -212,7 +231,11 @@ func (l *load) finish() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.t.Logf("%d records were copied exactly once and in order", l.sent)
-	for client, p := range l.longest {
-		l.t.Logf("longest pause of the %s: %v, during %q", client, p.length, p.phase)
+	var producer, reader time.Duration
+	table := fmt.Sprintf("%8s %8s  step", "producer", "reader")
+	for _, s := range l.steps[1:] { // at first, the clients wait for internal topics and for a rebalance
+		producer, reader = max(producer, s.pauses[producerPause]), max(reader, s.pauses[readerPause])
+		table += fmt.Sprintf("\n%8v %8v  %s", s.pauses[producerPause], s.pauses[readerPause], s.name)
 	}
+	l.t.Logf("longest pause of the producer: %v; of the reader, behind the transactions: %v\n%s", producer, reader, table)
 }

@@ -48,7 +48,7 @@ func TestRollingUpgrade(t *testing.T) {
 		c.start(n, old, serve...)
 	}
 	inSync()
-	l := startLoad(t, kgo.SeedBrokers(c.brokers()...))
+	l := startLoad(t, c.dir, kgo.SeedBrokers(c.brokers()...))
 	for _, n := range c.nodes {
 		l.enter(fmt.Sprint("upgrade node ", n.id))
 		c.await("doctor", "--can-stop", fmt.Sprint(n.id), "--wait", "5s", "--timeout", "10s")
