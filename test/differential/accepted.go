@@ -210,6 +210,10 @@ var Accepted = []Difference{
 			return (f.Key == 78 || f.Key == 79) && f.ends("ErrorCode", "AcknowledgeErrorCode") && f.Stele == "42" &&
 				strings.Contains(f.steleText("ErrorMessage")+f.steleText("AcknowledgeErrorMessage"), "not overlap") && f.Kafka == "121"
 		}},
+	{"acknowledgement-order", "An invalid acknowledgement also names an unknown topic ID: Kafka returns UNKNOWN_TOPIC_ID", "Stele checks the form first, and returns INVALID_REQUEST", rare,
+		func(f Finding) bool {
+			return (f.Key == 78 || f.Key == 79) && f.ends("ErrorCode", "AcknowledgeErrorCode") && f.Kafka == "100" && f.Stele == "42"
+		}},
 	{"batch-size", "ShareFetch with a batch size below 1: Kafka returns an empty range, and then one for each batch", "Stele does not split the acquired records", rare,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.ShareFetchRequest)

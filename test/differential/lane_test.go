@@ -29,6 +29,8 @@ type run struct {
 	ledger   *ledger
 	tape     *tape
 	versions map[int16][2]int16 // version range that both servers support, by key
+
+	lastPhase bool // the lanes of LastKeys are running
 }
 
 // lane is an independent sequence of requests, with its own connections, topics and groups.
@@ -250,7 +252,7 @@ func (l *lane) record(got sent, connection string, malformed bool) {
 			connection,
 			show(got.req), show(got.outcomes[0].resp), show(got.outcomes[1].resp))
 	})
-	if l.aside > 0 {
+	if l.aside > 0 || l.lastPhase && !slices.Contains(LastKeys, got.req.Key()) { // other keys are not topped up again
 		return
 	}
 	l.coverage.count(got.req.Key(), got.version, got.ok() && !malformed, malformed, len(got.findings) == 0, fresh == 0)

@@ -169,13 +169,14 @@ var alone = map[int16]bool{
 // everything runs all lanes. Those of LastKeys come last, because their groups and subscriptions would show in the
 // listings that other lanes compare, and change there as sessions expire.
 func (r *run) everything() {
-	r.phase(FirstKeys, false)
+	r.phase(FirstKeys)
+	r.lastPhase = true
 	r.electShareCoordinator()
-	r.phase(LastKeys, true)
+	r.phase(LastKeys)
 }
 
 // phase runs the scenarios, then valid, mutated and malformed requests for each key and version.
-func (r *run) phase(keys []int16, last bool) {
+func (r *run) phase(keys []int16) {
 	var first, then []func()
 	add := func(apart bool, fn func()) {
 		if apart {
@@ -185,7 +186,7 @@ func (r *run) phase(keys []int16, last bool) {
 		}
 	}
 	for _, s := range scenarios {
-		if s.last == last {
+		if s.last == r.lastPhase {
 			add(s.alone, func() { r.play(s) })
 		}
 	}

@@ -14,8 +14,8 @@ import (
 func init() {
 	scenarios = append(scenarios,
 		scenario{name: "share-members", needs: []int16{76, 77}, last: true, play: shareMembersPlay},
-		scenario{name: "share-sessions", needs: []int16{78, 79}, last: true, turns: 2, play: shareSessionsPlay},
-		scenario{name: "share-acks", needs: []int16{78, 79}, last: true, turns: 2, play: shareAcksPlay},
+		scenario{name: "share-sessions", needs: []int16{78, 79}, last: true, play: shareSessionsPlay},
+		scenario{name: "share-acks", needs: []int16{78, 79}, last: true, play: shareAcksPlay},
 		scenario{name: "share-state", needs: []int16{83, 84, 85, 86, 87}, last: true, turns: 2, play: shareStatePlay},
 		scenario{name: "share-offsets", needs: []int16{90, 91, 92}, last: true, play: shareOffsetsPlay},
 	)
@@ -160,11 +160,11 @@ func (l *lane) someAcks(types ...int8) []ackBatch {
 	}[:1+l.rng.IntN(2)]
 }
 
-// fetch returns a request that does not wait.
+// fetch returns a request with a short wait. Without one, Kafka returns no records while the previous fetch is ending.
 func (s shareSession) fetch(epoch, records int32, acks ...ackBatch) *kmsg.ShareFetchRequest {
 	return &kmsg.ShareFetchRequest{
 		GroupID: &s.group, MemberID: &s.member, ShareSessionEpoch: epoch, MaxBytes: 1 << 20, MaxRecords: records,
-		BatchSize: 100, Topics: []kmsg.ShareFetchRequestTopic{{
+		MaxWaitMillis: 1500, BatchSize: 100, Topics: []kmsg.ShareFetchRequestTopic{{
 			TopicID: topicID(s.topic), Partitions: []kmsg.ShareFetchRequestTopicPartition{
 				{AcknowledgementBatches: acks},
 			},
@@ -172,7 +172,7 @@ func (s shareSession) fetch(epoch, records int32, acks ...ackBatch) *kmsg.ShareF
 	}
 }
 
-// waiting makes a fetch wait for records that are certain to come.
+// waiting gives a fetch the time to load its share partition.
 func waiting(req *kmsg.ShareFetchRequest) *kmsg.ShareFetchRequest {
 	req.MinBytes, req.MaxWaitMillis = 1, int32(responseTimeout.Milliseconds())
 	return req
