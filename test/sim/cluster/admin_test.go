@@ -10,7 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/replica"
 )
 
 // admin continuously reassigns replicas, elects leaders, recreates topics and deletes records.
@@ -279,6 +281,25 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 	_, _ = a.request(ctx, a.anyNode(), 2*time.Second, prefer)
 }
 
+// A deletion is a DeleteRecords request, and the leader epochs of the log that it was sent to.
+type deletion struct {
+	before int64
+	epochs epoch.Cache
+}
+
+func epochsOf(p *replica.Partition) epoch.Cache {
+	epochs, _ := epoch.New(p.LeaderEpochs()...) // a log's own entries are valid
+	return epochs
+}
+
+// covers reports whether d applied to the record at offset of a log with these epochs, and not to another record that
+// had its offset before an unclean election.
+func (d deletion) covers(offset int64, epochs epoch.Cache) bool {
+	then, existed := d.epochs.ForOffset(offset)
+	now, exists := epochs.ForOffset(offset)
+	return offset < d.before && existed && exists && then == now
+}
+
 func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	topic, to, err := a.leader(ctx, k.name, partition)
 	if err != nil {
@@ -293,9 +314,9 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	// One below the high watermark is often inside a batch.
 	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
+	tp, d := topicPartition{k.name, p.Partition}, deletion{p.Offset, epochsOf(one)}
 	a.w.mu.Lock()
-	tp := topicPartition{k.name, p.Partition}
-	a.w.deletable[tp] = max(a.w.deletable[tp], p.Offset)
+	a.w.deletions[tp] = append(a.w.deletions[tp], d)
 	a.w.mu.Unlock()
 	t := kmsg.NewDeleteRecordsRequestTopic()
 	t.Topic, t.Partitions = k.name, append(t.Partitions, p)

@@ -168,8 +168,11 @@ func (j *checker) read(
 	}
 	// The other checks ignore records below the log start offset. Only the tiered topic ledger has retention, and
 	// the share coordinator prunes its own topic.
-	if limit := j.w.deletable[topicPartition{p.topic.name, p.id}]; pos.LogStart > limit && p.topic.name != shareTopic &&
-		!(j.w.tiers(p) && p.topic.kind.flush) {
+	limit := int64(0)
+	for _, d := range j.w.deletions[topicPartition{p.topic.name, p.id}] {
+		limit = max(limit, d.before)
+	}
+	if pos.LogStart > limit && p.topic.name != shareTopic && !(j.w.tiers(p) && p.topic.kind.flush) {
 		return nil, pos, fmt.Errorf("the log starts at %d, but records were deleted only up to %d", pos.LogStart, limit)
 	}
 	if j.w.compacts(p) {

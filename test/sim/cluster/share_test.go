@@ -289,6 +289,13 @@ func (q *queue) drain() error {
 			if q.w.compacts(p) {
 				due = slices.DeleteFunc(latestByKey(due), func(r visible) bool { return r.tombstone })
 			}
+			// A DeleteRecords request that times out may take effect on one leader only. The group archives its records.
+			if leader := q.w.replicaAt(int(p.leader), p.topic.id, p.id); leader != nil {
+				epochs := epochsOf(leader)
+				for _, d := range q.w.deletions[tp] {
+					due = slices.DeleteFunc(due, func(r visible) bool { return d.covers(r.offset, epochs) })
+				}
+			}
 			for deadline := time.Now().Add(healTime); err == nil; m.consume(context.Background(), tp, true) {
 				start := q.w.replicaAt(int(p.leader), p.topic.id, p.id)
 				before := len(due)

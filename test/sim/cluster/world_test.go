@@ -47,8 +47,8 @@ type world struct {
 	err       error
 	ordered   map[uint64]bool // the idempotent producers
 	abandoned map[uint64]bool // records that their producers gave up
-	// deletable has the highest offset in a DeleteRecords request, by name, since the request has no topic ID.
-	deletable map[topicPartition]int64
+	// deletions has the DeleteRecords requests, by name, since the request has no topic ID.
+	deletions map[topicPartition][]deletion
 }
 
 const hostCount = 4
@@ -57,7 +57,7 @@ func newWorld(s scenario) *world {
 	w := &world{
 		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
 		history: &history{writes: map[uint64]*write{}}, quiet: make(chan struct{}), ordered: map[uint64]bool{},
-		abandoned: map[uint64]bool{}, deletable: map[topicPartition]int64{},
+		abandoned: map[uint64]bool{}, deletions: map[topicPartition][]deletion{},
 	}
 	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
 	w.load, w.endLoad = context.WithCancel(context.Background())
