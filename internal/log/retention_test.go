@@ -336,6 +336,11 @@ func TestADamagedHeaderDoesNotMakeASegmentExpireEarly(t *testing.T) {
 		if n := must(x.log.Retain(x.now)); n != 0 {
 			t.Fatalf("%d segments were deleted 100 ms after their last record", n)
 		}
+		v := x.log.View()
+		if got := v.Segments()[0].LargestTimestamp; got < 5000 {
+			t.Errorf("the retention of a tiered topic would use the timestamp %d", got)
+		}
+		v.Release()
 		x.close()
 	}
 	x.open(clean, recoverFrom(4)).log.SetHighWatermark(4)

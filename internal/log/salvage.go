@@ -79,7 +79,7 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 type salvage struct {
 	fs                vfs.FS
 	dir               string
-	bases             []int64
+	bases, snapshots  []int64 // offsets in the file names
 	logStart, flushed int64
 	cleanedTo         int64
 	epochs            epoch.Cache
@@ -153,6 +153,8 @@ func (s *salvage) readEvidence(execute bool) error {
 				s.bases = s.bases[:0] // earlier segments only await deletion, and may be torn
 			}
 			s.bases = append(s.bases, offset)
+		} else if ok && name == snapshotName(offset) {
+			s.snapshots = append(s.snapshots, offset)
 		}
 	}
 	for _, name := range slices.Backward(names) {
@@ -253,10 +255,13 @@ func (s *salvage) scan(i int) (done bool, err error) {
 		if err != nil {
 			return false, err
 		}
+		missing := false
 		if end == size {
 			to = min(limit, s.flushed)
+			// Every roll writes a snapshot, so one among these offsets may be all that is left of a later segment.
+			missing = slices.ContainsFunc(s.snapshots, func(offset int64) bool { return s.next < offset && offset < to })
 		}
-		s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to, Bytes: end - pos}, pos: pos})
+		s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to, Bytes: end - pos}, pos: pos, missing: missing})
 		batches = &batchScanner{file: f, pos: end, end: size}
 	}
 }

@@ -261,19 +261,24 @@ func TestAnInterruptedSalvageCanBeRepeated(t *testing.T) {
 // The marker and the transaction index are lost with the segment, while the snapshot shows no open transaction.
 func TestSalvageOfAMissingSegmentDoesNotCommitAnAbortedTransaction(t *testing.T) {
 	t.Parallel()
-	x := newTester(t, Config{SegmentBytes: 100, TimestampBeforeMaxMs: 1 << 60}).open()
-	x.append(idempotent(7, 0, 0, 2, true))
-	x.end(marker(7, 0, false, 0))
-	s := &stoppedLog{tester: x.commit().close(), flushed: 3, clean: true}
-	x.remove(logName(2))
-	if err := s.reopen(x, true); !IsDamagedFlushed(err) {
-		t.Fatal(err)
-	}
-	losses := x.salvage(3, true)
-	if err := s.reopen(x, true); err != nil {
-		t.Fatal(err)
-	}
-	if got := x.committed(); len(got) > 0 || !strings.Contains(fmt.Sprint(losses), "may have been committed") {
-		t.Errorf("read_committed delivers %v after salvaging %v", got, losses)
+	for _, cut := range []int{0, 5} { // bytes that the previous segment has lost
+		x := newTester(t, Config{SegmentBytes: 200, TimestampBeforeMaxMs: 1 << 60}).open()
+		x.append(idempotent(7, 0, 0, 2, true))
+		x.append(idempotent(7, 0, 2, 2, true))
+		x.end(marker(7, 0, false, 0))
+		s := &stoppedLog{tester: x.commit().close(), flushed: 5, clean: true}
+		x.remove(logName(4))
+		first := x.file(logName(0))
+		x.put(logName(0), first[:len(first)-cut])
+		if err := s.reopen(x, true); !IsDamagedFlushed(err) {
+			t.Fatal(err)
+		}
+		losses := x.salvage(5, true)
+		if err := s.reopen(x, true); err != nil {
+			t.Fatal(err)
+		}
+		if got := x.committed(); len(got) > 0 || !strings.Contains(fmt.Sprint(losses), "may have been committed") {
+			t.Errorf("cut %d: read_committed delivers %v after salvaging %v", cut, got, losses)
+		}
 	}
 }

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -84,11 +86,15 @@ func (v *View) maxTimestamp(i int) timestampOffset {
 // Segments describes the segments, oldest first.
 func (v *View) Segments() []SegmentInfo {
 	out := make([]SegmentInfo, len(v.list.segs))
-	for i, s := range v.list.segs {
+	following := record.NoTimestamp
+	for i, s := range slices.Backward(v.list.segs) {
 		st := v.state(i)
-		out[i] = SegmentInfo{
-			BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: st.maxTimestamp.timestamp,
+		if !st.partial {
+			following = st.maxTimestamp.timestamp
+		} else if following >= 0 {
+			following = max(following, st.maxTimestamp.timestamp)
 		}
+		out[i] = SegmentInfo{BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: following}
 	}
 	return out
 }
@@ -99,7 +105,8 @@ type SegmentInfo struct {
 	// EndOffset is the offset after the segment's last batch.
 	EndOffset int64
 	Size      int64
-	// LargestTimestamp is -1 when no record has one.
+	// LargestTimestamp is -1 when no record has one. If damage hides some timestamps, it is at least that of the next
+	// segment, or -1 like that one, so that retention does not delete the segment early.
 	LargestTimestamp int64
 }
 
