@@ -294,8 +294,8 @@ func (b *streamsHeartbeat) admit() error {
 	if stored, _ := b.g.topology.Get(struct{}{}); stored != b.topology {
 		growth += topologyBytes(struct{}{}, b.topology)
 	}
-	if !b.g.hasMembers() {
-		growth += b.taskGrowth(0)
+	if !b.g.hasMembers() { // the reservation of a restarted application lasts until its old sessions expire
+		growth += b.taskGrowth(cmp.Or(b.s.soft.streams[b.g.id], &softStreams{}).admitted)
 	}
 	if b.known == nil && len(b.g.members.Newest()) >= b.s.config.StreamsMaxSize ||
 		!b.s.held.Admits(b.client.name(), growth) {
