@@ -156,6 +156,9 @@ func (s *snapshot) report(o Options) Report {
 			r.Waiting = append(r.Waiting, fmt.Sprintf("node %d does not respond", n.ID))
 		}
 	}
+	if s.leader() == nil { // without steps, the migration would look complete
+		r.Waiting = append(r.Waiting, "no voter is the active controller")
+	}
 	if len(r.Steps) > 0 || s.leader() == nil {
 		s.check(o, &r)
 	}

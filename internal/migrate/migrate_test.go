@@ -165,6 +165,14 @@ func TestNoStepIsSafeWhileANodeIsDown(t *testing.T) {
 	}
 }
 
+// A Kafka leader that is removing itself is not among the voters.
+func TestAMigrationIsNotCompleteWithoutALeader(t *testing.T) {
+	t.Parallel()
+	if r := clusterOf("kbV kbV kbV").report(Options{To: Stele}); r.Safe {
+		t.Errorf("%+v", r)
+	}
+}
+
 func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -191,7 +191,7 @@ const observedInterval = 5 * time.Millisecond
 // WaitObserved blocks until each of the observers with these node IDs has fetched all committed records. It fails if
 // ctx is done or the host stops.
 func (h *Host) WaitObserved(ctx context.Context, ids []int32) error {
-	end, behind := h.core.Status().HighWatermark, slices.Clone(ids)
+	end, behind := h.Committed().Offset()+1, slices.Clone(ids)
 	for {
 		for _, o := range h.core.observers.list() {
 			if o.LogEndOffset >= end {
