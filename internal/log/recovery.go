@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"path/filepath"
 	"slices"
 	"time"
@@ -28,13 +29,26 @@ func Open(o Options) (*Log, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
+	for scanFrom := int64(math.MaxInt64); ; {
+		l, err := open(o, scanFrom)
+		// A damaged batch that a replay needs is treated as if the scan had found it.
+		damage, ok := errors.AsType[*CorruptError](err)
+		if !ok || !errors.Is(err, errTorn) || damage.Offset >= min(scanFrom, o.RecoveryPoint) {
+			return l, err
+		}
+		scanFrom = damage.Offset
+	}
+}
+
+// open is one attempt of Open. It also scans the flushed segments whose base offset is at least scanFrom.
+func open(o Options, scanFrom int64) (*Log, error) {
 	l := &Log{
 		o: o, logDir: filepath.Dir(o.Dir), snapshotAt: -1, blockedSegment: -1, heldFrom: -1, onFlushed: o.OnFlushed,
 	}
 	l.SetConfig(o.Config)
 	l.cleanedTo.Store(o.CleanedTo)
 	l.lastFlush = o.Now()
-	ld := &loader{l: l}
+	ld := &loader{l: l, scanFrom: scanFrom}
 	err := ld.load()
 	for far := (*overflowError)(nil); errors.As(err, &far); {
 		ld.closeFiles()
@@ -42,7 +56,7 @@ func Open(o Options) (*Log, error) {
 			break
 		}
 		l.epochs, l.epochsStale, l.producers, l.snapshotAt = epoch.Cache{}, false, producer.Table{}, -1
-		far, ld = nil, &loader{l: l}
+		far, ld = nil, &loader{l: l, scanFrom: scanFrom}
 		err = ld.load()
 	}
 	if err != nil {
@@ -70,6 +84,7 @@ type loader struct {
 	states []segmentState
 	// recoverFrom is the first segment that must be scanned; len(segs): none.
 	recoverFrom int
+	scanFrom    int64 // see open
 	// rebuildEpochs is set if the leader epoch checkpoint is missing or corrupt.
 	rebuildEpochs bool
 	checkpoint    epoch.Cache // as it was read; the scan changes the log's copy
@@ -82,7 +97,8 @@ type loader struct {
 
 func (d *loader) closeFiles() {
 	if d.l.list != nil {
-		return // the log owns the files now
+		d.l.list.release() // the list owns the files now
+		return
 	}
 	for _, s := range d.segs {
 		s.file.Close()
@@ -227,6 +243,8 @@ func (d *loader) openSegments(bases []int64) error {
 			}
 		}
 	}
+	damaged, _ := slices.BinarySearch(bases, d.scanFrom)
+	d.recoverFrom = min(d.recoverFrom, damaged)
 	for i, base := range bases {
 		f, err := l.o.Handles.lazy(l.o.FS, l.o.Dir, base, logFile)
 		if err != nil {
@@ -464,7 +482,9 @@ func (d *loader) recoverSegments() error {
 		if invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i) {
 			return d.endLogAt(i, invalid)
 		}
-		if err := ifNotFull(l.saveIndexes(d.segs[i].base, &d.states[i], false)); err != nil {
+		if err := l.saveIndexes(d.segs[i].base, &d.states[i], false); IsFull(err) {
+			l.removeIndexes(d.segs[i].base)
+		} else if err != nil {
 			return err
 		}
 	}
@@ -557,6 +577,11 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 			*lastEpoch = e
 		}
 		if e >= 0 && e < *lastEpoch {
+			if following, err := s.peek(); err != nil {
+				return 0, err
+			} else if following != nil && following.PartitionLeaderEpoch() >= *lastEpoch {
+				break // only b is out of order, so its header is damaged
+			}
 			return 0, &CorruptError{
 				l.o.Dir, logName(seg.base), b.BaseOffset(), &UnexpectedEpochError{*lastEpoch, e, b.BaseOffset()},
 			}
@@ -623,6 +648,10 @@ func (d *loader) decideBounds() error {
 		l.leo = d.states[n-1].end
 	}
 	if len(d.segs) > 0 && l.leo < l.o.LogStart {
+		if l.o.Clean && l.o.LastCopy && l.leo == l.o.RecoveryPoint { // the log start offset raises the recovery point
+			return &CorruptError{l.o.Dir, logName(d.segs[0].base), l.leo, fmt.Errorf("%s has the log start offset %d, "+
+				"which is beyond the log; stop the node and correct that entry", LogStartCheckpoint, l.o.LogStart)}
+		}
 		if err := l.retireSegments(d.segs, true); err != nil {
 			return err
 		}

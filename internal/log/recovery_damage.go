@@ -58,17 +58,27 @@ func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, nex
 		return true, nil
 	}
 	boundary := flushedBoundary(o.RecoveryPoint, o.LogStart, o.CleanedTo)
-	if raised, err := baseOffsetRaised(b, batches, next, boundary); raised || err != nil || !flushed {
-		return raised, err // the epoch checkpoint is certain to cover only flushed batches
+	if raised, err := baseOffsetRaised(b, batches, next, boundary); raised || err != nil {
+		return raised, err
+	}
+	_, differs := epochDiffers(d.checkpoint, o.LogStart, b)
+	if !flushed && !differs {
+		return false, nil
 	}
 	following, err := batches.peek()
 	if err != nil {
 		return false, err
 	}
+	if !flushed { // the epoch checkpoint may not cover b, so the batch after it must contradict it too
+		if following == nil || following.PartitionLeaderEpoch() < max(lastEpoch, 0) ||
+			following.PartitionLeaderEpoch() >= b.PartitionLeaderEpoch() {
+			return false, nil
+		}
+		return nextIsIntact(batches)
+	}
 	if (afterGap || d.l.config.Load().Cleanup.Compacts()) && stopsShort(b, following, boundary) {
 		return true, nil // b may have been lowered into a gap
 	}
-	_, differs := epochDiffers(d.checkpoint, o.LogStart, b)
 	return differs && epochStandsAlone(b, following, lastEpoch), nil
 }
 
@@ -94,8 +104,13 @@ func baseOffsetRaised(b record.Batch, batches *batchScanner, next, boundary int6
 		following.BaseOffset() >= b.NextOffset() {
 		return false, err
 	}
-	// A torn header can have any base offset.
-	if _, err = (&batchScanner{file: batches.file, pos: batches.pos, end: batches.end}).next(); errors.Is(err, errTorn) {
+	return nextIsIntact(batches)
+}
+
+// nextIsIntact reports whether the next batch of batches is valid, without advancing. A torn header can have any values.
+func nextIsIntact(batches *batchScanner) (bool, error) {
+	_, err := (&batchScanner{file: batches.file, pos: batches.pos, end: batches.end}).next()
+	if errors.Is(err, errTorn) {
 		return false, nil
 	}
 	return err == nil, err

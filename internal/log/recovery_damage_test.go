@@ -176,8 +176,6 @@ func (s *stoppedLog) checkFlip(i, bit int) error {
 	}
 	if IsDamagedFlushed(err) {
 		err = s.checkFollower(x.fork(vfs.LoseNothing, 0), i)
-	} else if s.batches[i].IsTransactional() { // the header was needed to rebuild a transaction index
-		err = nil
 	}
 	if err != nil {
 		return err
@@ -364,5 +362,55 @@ func TestNoCrashMakesAHealthyLogLookDamaged(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A sealed segment with only commits has no transaction index, so every start replays it.
+func TestNoFlippedBitChangesTheOutcomeOfATransaction(t *testing.T) {
+	t.Parallel()
+	data, commit := idempotent(7, 0, 0, 2, true), marker(7, 0, true, 0)
+	written := newTester(t, Config{SegmentBytes: 200, TimestampBeforeMaxMs: 1 << 60}).open()
+	written.append(data)
+	written.end(commit)
+	written.append(idempotent(7, 0, 2, 2, true))
+	written.end(marker(7, 0, true, 0))
+	s := &stoppedLog{tester: written.commit().close(), flushed: 6, clean: true}
+	for name, at := range map[string]int{
+		"the producer id": 50, "the control flag": len(data) + 22, "the marker type": len(data) + record.HeaderSize + 8,
+	} {
+		x := s.fork(vfs.LoseNothing, 0)
+		x.flip(0, at, map[bool]byte{true: 0x20, false: 1}[name == "the control flag"])
+		if err := s.reopen(x, true); !IsDamagedFlushed(err) {
+			t.Errorf("%s of the last copy: %v", name, err)
+		} else if err := s.reopen(x, false); err != nil || x.leo() > 2 || len(x.aborted()) > 0 {
+			t.Errorf("%s under another leader: %v", name, err)
+		}
+	}
+}
+
+func TestAFlippedEpochAboveTheRecoveryPointIsTruncatedLikeATornWrite(t *testing.T) {
+	t.Parallel()
+	for _, mask := range []byte{2, 4} { // epoch 3 becomes 1 or 7
+		s := &stoppedLog{tester: newReplica(t, 3).close(), flushed: 12}
+		s.flip(12, replicaBatch+15, mask)
+		if err := s.reopen(s.tester, true); err != nil {
+			t.Fatalf("mask %d: %v", mask, err)
+		}
+		if _, err := s.try(batch(1, 4, ts0), 3, AppendOptions{}); err != nil || s.leo() != 16 {
+			t.Errorf("mask %d: end offset %d after an append: %v", mask, s.leo(), err)
+		}
+	}
+}
+
+func TestAnImpossibleLogStartOffsetDoesNotDeleteTheLastCopy(t *testing.T) {
+	t.Parallel()
+	x := newReplica(t, 3).close()
+	o, before := x.options(), x.segments()
+	o.Clean, o.LastCopy, o.RecoveryPoint, o.LogStart = true, true, 24, 91
+	if _, err := Open(o); err == nil || !strings.Contains(err.Error(), LogStartCheckpoint) {
+		t.Errorf("got %v, want an error that names the checkpoint", err)
+	}
+	if !maps.Equal(x.segments(), before) {
+		t.Error("the segments were changed")
 	}
 }

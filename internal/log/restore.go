@@ -204,6 +204,9 @@ func (l *Log) restoreRecentBatches(p *producer.Table, segs []*segment, state fun
 	return nil
 }
 
+// markerBytes is the size of a batch with a transaction marker.
+const markerBytes = 78
+
 // replaySegment applies the segment's batches in [from, upTo) to p, and calls aborted for each aborted transaction.
 func replaySegment(
 	dir string, p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry),
@@ -229,12 +232,15 @@ func replaySegment(
 		if b.BaseOffset() >= upTo {
 			return nil
 		}
-		if b.LastOffset() >= from && b.HasProducerID() {
-			if b.IsControl() {
-				if b, err = readBatch(seg.file, pos, size, nil); err != nil {
-					return err
-				}
+		// Repair does not correct producer state, so a batch that may begin or end a transaction must be intact. A small
+		// one may be a marker with a damaged flag.
+		if b.LastOffset() >= from && (b.IsControl() ||
+			b.IsTransactional() && (size <= markerBytes || !openAt(p, b.ProducerID(), b.BaseOffset()))) {
+			if b, err = (&batchScanner{file: seg.file, pos: pos, end: pos + int64(size)}).next(); err != nil {
+				return unreadable(dir, seg, pos, err)
 			}
+		}
+		if b.LastOffset() >= from && b.HasProducerID() {
 			if e, ok := p.Appended(b, wall); ok {
 				aborted(e)
 			}

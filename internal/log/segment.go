@@ -226,15 +226,20 @@ func (l *Log) seal() (segmentState, error) {
 	}
 	if err := l.writeIndexes(true); err != nil {
 		l.reportIndexError(err)
-		for _, name := range [...]string{indexName(seg.base), timeName(seg.base), txnName(seg.base)} {
-			// A missing index is rebuilt at the next start; a half-written one might not be noticed.
-			_ = removeIfExists(l.o.FS, l.path(name))
-		}
+		l.removeIndexes(seg.base)
 		// If the roll fails, this segment stays active and its indexes must be rewritten.
 		l.activeMeta.offsetsWritten, l.activeMeta.timesWritten, l.activeMeta.txnsWritten = -1, -1, -1
 		return l.active, nil
 	}
 	return compactIndexes(l.active, l.indexFiles(seg.base)), nil
+}
+
+// removeIndexes removes the index files of a segment after a failed write. A missing index is rebuilt at the next
+// start; an incomplete one might not be noticed.
+func (l *Log) removeIndexes(base int64) {
+	for _, name := range [...]string{indexName(base), timeName(base), txnName(base)} {
+		_ = removeIfExists(l.o.FS, l.path(name))
+	}
 }
 
 // indexFiles returns a lazy opener for a sealed segment's index files.
