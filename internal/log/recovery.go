@@ -650,7 +650,7 @@ func (d *loader) decideBounds() error {
 	if len(d.segs) > 0 && l.leo < l.o.LogStart {
 		if l.o.Clean && l.o.LastCopy && l.leo == l.o.RecoveryPoint { // the log start offset raises the recovery point
 			return &CorruptError{l.o.Dir, logName(d.segs[0].base), l.leo, fmt.Errorf("%s has the log start offset %d, "+
-				"which is beyond the log; stop the node and correct that entry", LogStartCheckpoint, l.o.LogStart)}
+				"which is beyond the log; stop the node cleanly and correct that entry", LogStartCheckpoint, l.o.LogStart)}
 		}
 		if err := l.retireSegments(d.segs, true); err != nil {
 			return err

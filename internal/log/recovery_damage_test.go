@@ -375,11 +375,15 @@ func TestNoFlippedBitChangesTheOutcomeOfATransaction(t *testing.T) {
 	written.append(idempotent(7, 0, 2, 2, true))
 	written.end(marker(7, 0, true, 0))
 	s := &stoppedLog{tester: written.commit().close(), flushed: 6, clean: true}
-	for name, at := range map[string]int{
-		"the producer id": 50, "the control flag": len(data) + 22, "the marker type": len(data) + record.HeaderSize + 8,
+	for name, bit := range map[string]struct {
+		at   int
+		mask byte
+	}{
+		"the producer id": {50, 1}, "the transactional flag": {22, 0x10}, "the base offset": {7, 0x40},
+		"the control flag": {len(data) + 22, 0x20}, "the marker type": {len(data) + record.HeaderSize + 8, 1},
 	} {
 		x := s.fork(vfs.LoseNothing, 0)
-		x.flip(0, at, map[bool]byte{true: 0x20, false: 1}[name == "the control flag"])
+		x.flip(0, bit.at, bit.mask)
 		if err := s.reopen(x, true); !IsDamagedFlushed(err) {
 			t.Errorf("%s of the last copy: %v", name, err)
 		} else if err := s.reopen(x, false); err != nil || x.leo() > 2 || len(x.aborted()) > 0 {

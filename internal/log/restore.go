@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/log/producer"
+	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -204,8 +205,23 @@ func (l *Log) restoreRecentBatches(p *producer.Table, segs []*segment, state fun
 	return nil
 }
 
-// markerBytes is the size of a batch with a transaction marker.
-const markerBytes = 78
+// continuesProducer reports whether the batch with header b has no producer, or only advances its producer's sequence.
+func continuesProducer(p *producer.Table, b record.Batch) bool {
+	if b.IsControl() || !b.HasProducerID() {
+		return !b.IsControl() && !b.IsTransactional()
+	}
+	st := p.ByID[b.ProducerID()]
+	if st == nil || st.Epoch != b.ProducerEpoch() {
+		return false
+	}
+	if last, ok := st.LastBatch(); !ok || b.BaseSequence() != last.LastSequence+1 {
+		return false
+	}
+	if b.IsTransactional() {
+		return st.TxnFirstOffset >= 0
+	}
+	return st.TxnFirstOffset < 0 && st.CoordinatorEpoch < 0 // it has never had a transaction
+}
 
 // replaySegment applies the segment's batches in [from, upTo) to p, and calls aborted for each aborted transaction.
 func replaySegment(
@@ -229,13 +245,14 @@ func replaySegment(
 			return unreadable(dir, seg, pos, err)
 		}
 		size := b.Length()
+		if b.BaseOffset() >= st.end && (b.HasProducerID() || len(p.Open) > 0) { // would hide the rest of the segment
+			return unreadable(dir, seg, pos, errTorn)
+		}
 		if b.BaseOffset() >= upTo {
 			return nil
 		}
-		// Repair does not correct producer state, so a batch that may begin or end a transaction must be intact. A small
-		// one may be a marker with a damaged flag.
-		if b.LastOffset() >= from && (b.IsControl() ||
-			b.IsTransactional() && (size <= markerBytes || !openAt(p, b.ProducerID(), b.BaseOffset()))) {
+		// Repair does not correct producer state, so a header that changes it in any other way needs a valid CRC.
+		if b.LastOffset() >= from && !continuesProducer(p, b) {
 			if b, err = (&batchScanner{file: seg.file, pos: pos, end: pos + int64(size)}).next(); err != nil {
 				return unreadable(dir, seg, pos, err)
 			}
