@@ -8,6 +8,9 @@ import (
 	"sync"
 )
 
+// FreePort returns portCount ports from firstPort on. The same number of ports after them serve as locks.
+const firstPort, portCount = 12000, 10000
+
 // ports is the state of FreePort.
 var ports struct {
 	sync.Mutex
@@ -16,14 +19,14 @@ var ports struct {
 }
 
 // FreePort returns an unused TCP port on 127.0.0.1 that no other call returns, in any process, until this process exits.
-// The port is below the ephemeral range, so an outgoing connection cannot take it while its node is down.
+// The port is below the ephemeral range, so an outgoing connection cannot take it while its node is down. Successive
+// calls return consecutive ports if those are free.
 func FreePort() (int, error) {
-	const first, count = 12000, 10000
 	ports.Lock()
 	defer ports.Unlock()
-	for range count {
+	for range portCount {
 		ports.tried++
-		port := first + 2*((os.Getpid()%count*997+ports.tried)%count)
+		port := firstPort + (os.Getpid()%portCount*997+ports.tried)%portCount
 		if lock, err := reservePort(port); err == nil {
 			ports.locks = append(ports.locks, lock)
 			return port, nil
@@ -32,10 +35,10 @@ func FreePort() (int, error) {
 	return 0, errors.New("no port is free")
 }
 
-// reservePort checks that an even port is unused, and listens on the next one as a lock. go test runs packages in
-// parallel processes, and to them a port looks unused until its node starts and whenever it is down.
+// reservePort checks that a port is unused, and listens on its lock port. go test runs packages in parallel
+// processes, and to them a port looks unused until its node starts and whenever it is down.
 func reservePort(port int) (lock net.Listener, err error) {
-	if lock, err = listen(port + 1); err != nil {
+	if lock, err = listen(port + portCount); err != nil {
 		return nil, err
 	}
 	probe, err := listen(port)
