@@ -8,6 +8,7 @@ import (
 	"io"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -18,6 +19,9 @@ import (
 
 // shareFetchRecords is the most records that one fetch locks.
 const shareFetchRecords = 500
+
+// shareFetchWait is short because the client fetches from one broker at a time, also from those without records.
+const shareFetchWait = 50 * time.Millisecond
 
 var acknowledgements = map[string]kgo.AckStatus{
 	"accept": kgo.AckAccept, "release": kgo.AckRelease, "reject": kgo.AckReject,
@@ -51,10 +55,10 @@ func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.W
 	if err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
-	// A record that is fetched and not printed loses a delivery attempt, so no fetch may ask for more than remain. A
-	// client's fetch size is fixed; the steep reduction limits the number of clients to three.
-	remaining := cmp.Or(o.count, math.MaxInt64)
-	for size := min(remaining, shareFetchRecords); remaining > 0 && err == nil; size = max(1, remaining/16) {
+	// A record that is fetched and not printed loses a delivery attempt, so fetches get smaller towards the end. A
+	// client's fetch size is fixed; the steep reduction limits the number of clients to four.
+	for remaining := cmp.Or(o.count, math.MaxInt64); remaining > 0 && err == nil; {
+		size := min(max(1, remaining/16), shareFetchRecords)
 		remaining, err = e.shareMember(cmd, o, size, remaining, status, print)
 	}
 	return err
@@ -62,15 +66,15 @@ func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.W
 
 func consuming(o consumeOptions) string { return "consume " + strings.Join(o.topics, ", ") }
 
-// shareMember joins the group and fetches up to size records at a time, until fewer than size remain to be printed. It
-// returns that number.
+// shareMember joins the group and fetches up to size records at a time. It returns the number of records that remain
+// to be printed once that size is too large, allowing for one fetch that the client may start before a poll returns.
 func (e *env) shareMember(
 	cmd *cobra.Command, o consumeOptions, size, remaining int64, status kgo.AckStatus,
 	print func(io.Writer, *kgo.Record) error,
 ) (int64, error) {
 	failures := make(chan error, 1)
 	client, d, err := e.connect(cmd.Flags(), kgo.ShareGroup(o.shareGroup), kgo.ConsumeTopics(o.topics...),
-		kgo.ShareMaxRecords(int32(size)), kgo.ShareMaxRecordsStrict(), kgo.FetchMaxWait(pollTimeout),
+		kgo.ShareMaxRecords(int32(size)), kgo.ShareMaxRecordsStrict(), kgo.FetchMaxWait(shareFetchWait),
 		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) {
 			if err := results.Error(); err != nil {
 				select {
@@ -86,7 +90,7 @@ func (e *env) shareMember(
 	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
 	defer cancel()
 	out := bufio.NewWriterSize(e.out, 64<<10)
-	for remaining >= size {
+	for remaining >= 2*size-1 {
 		fetches := client.PollRecords(ctx, int(size))
 		records := fetches.Records()
 		if err := printAndAcknowledge(ctx, client, records, status, print, out); err != nil {
