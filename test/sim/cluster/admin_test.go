@@ -283,8 +283,9 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 
 // A deletion is a DeleteRecords request, and the leader epochs of the log that it was sent to.
 type deletion struct {
-	before int64
-	epochs epoch.Cache
+	before       int64
+	epochs       epoch.Cache
+	acknowledged bool
 }
 
 func epochsOf(p *replica.Partition) epoch.Cache {
@@ -294,7 +295,7 @@ func epochsOf(p *replica.Partition) epoch.Cache {
 
 // covers reports whether d applied to the record at offset of a log with these epochs, and not to another record that
 // had its offset before an unclean election.
-func (d deletion) covers(offset int64, epochs epoch.Cache) bool {
+func (d *deletion) covers(offset int64, epochs epoch.Cache) bool {
 	then, existed := d.epochs.ForOffset(offset)
 	now, exists := epochs.ForOffset(offset)
 	return offset < d.before && existed && exists && then == now
@@ -314,7 +315,7 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	// One below the high watermark is often inside a batch.
 	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
-	tp, d := topicPartition{k.name, p.Partition}, deletion{p.Offset, epochsOf(one)}
+	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one)}
 	a.w.mu.Lock()
 	a.w.deletions[tp] = append(a.w.deletions[tp], d)
 	a.w.mu.Unlock()
@@ -328,6 +329,9 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	if r := resp.(*kmsg.DeleteRecordsResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 &&
 		r.Topics[0].Partitions[0].ErrorCode == 0 {
+		a.w.mu.Lock()
+		d.acknowledged = true
+		a.w.mu.Unlock()
 		a.w.coverage.hit("admin: records deleted")
 		a.w.lines.logf("records of %s are deleted up to %d", k.name, r.Topics[0].Partitions[0].LowWatermark)
 	}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"time"
@@ -36,6 +37,7 @@ type known struct {
 
 // mirror is the checker's copy of a replica's log.
 type mirror struct {
+	open    map[int64][]entry // records of open transactions, by producer
 	l       *process
 	p       *replica.Partition
 	start   int64 // the log start seen last
@@ -159,7 +161,7 @@ func (j *checker) read(
 	m := j.mirrors[key]
 	seenBefore := m != nil && m.p == one
 	if !seenBefore {
-		m = &mirror{l: l, p: one, role: -1}
+		m = &mirror{l: l, p: one, role: -1, open: map[int64][]entry{}}
 		j.mirrors[key] = m
 	}
 	pos := one.Positions()
@@ -168,11 +170,15 @@ func (j *checker) read(
 	}
 	// The other checks ignore records below the log start offset. Only the tiered topic ledger has retention, and
 	// the share coordinator prunes its own topic.
-	limit := int64(0)
+	var limit, acknowledged int64
 	for _, d := range j.w.deletions[topicPartition{p.topic.name, p.id}] {
-		limit = max(limit, d.before)
+		if limit = max(limit, d.before); d.acknowledged {
+			acknowledged = max(acknowledged, d.before)
+		}
 	}
-	if pos.LogStart > limit && p.topic.name != shareTopic && !(j.w.tiers(p) && p.topic.kind.flush) {
+	// A leader can lack local records that an earlier unclean leader has removed from the remote tier.
+	remoteGone := j.w.tiers(p) && (p.topic.kind.flush || len(p.uncleanIn) > 1)
+	if pos.LogStart > limit && p.topic.name != shareTopic && !remoteGone {
 		return nil, pos, fmt.Errorf("the log starts at %d, but records were deleted only up to %d", pos.LogStart, limit)
 	}
 	if j.w.compacts(p) {
@@ -212,9 +218,10 @@ func (j *checker) read(
 		j.w.coverage.hit("truncations of a replica")
 	}
 	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
-	// An empty follower returns to its leader's log start offset.
+	// An empty follower returns to its leader's log start offset, and may have been elected since it was last seen.
 	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible &&
-		!p.uncleanBetween(m.startIn, p.leaderEpoch) && one.Role().Kind == core.RoleLeader
+		!p.uncleanBetween(m.startIn, p.leaderEpoch) && one.Role().Kind == core.RoleLeader &&
+		(one.Role().LeaderEpoch == m.seenIn || pos.LogStart < acknowledged)
 	if pos.LogStart != start && seenBefore { // use the replica's epoch, which may lag
 		m.startIn = m.seenIn
 	}
@@ -237,11 +244,31 @@ func (j *checker) read(
 			return m, pos, nil
 		}
 		if err := readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
+			m.noteAborts(p, b)
 			return j.take(m, p, b)
 		}); err != nil {
 			return nil, pos, err
 		}
 	}
+}
+
+// noteAborts adds the records that b aborts to p.aborted.
+func (m *mirror) noteAborts(p *partitionState, b *readBatch) {
+	if !b.transactional || len(b.records) == 0 {
+		return
+	}
+	if !b.control {
+		for _, r := range b.records {
+			m.open[b.producer] = append(m.open[b.producer], entry{offset: r.offset, id: r.id})
+		}
+		return
+	}
+	for _, e := range m.open[b.producer] {
+		if e.offset < b.base && binary.BigEndian.Uint16(b.records[0].key[2:]) == 0 { // higher ones are from an earlier read
+			p.aborted = append(p.aborted, e.id)
+		}
+	}
+	delete(m.open, b.producer)
 }
 
 // readCompacted checks P1 and P4 on a log that has gaps and whose batches are rewritten.

@@ -59,6 +59,7 @@ type partitionState struct {
 	// lost data.
 	uncleanIn []int32
 	leaders   map[int32]int32 // by leader epoch
+	aborted   []uint64        // ids of the records that some replica has had an abort marker for
 	evidence  []evidence
 	frontier  *evidence    // highest record acknowledged or consumed
 	dirs      []kafka.UUID // of the replicas

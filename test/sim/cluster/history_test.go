@@ -98,6 +98,8 @@ func readCommitted(h *host, p *partitionState) (all []visible, err error) {
 		res.Release()
 		if idle++; idle > 30 {
 			return nil, fmt.Errorf("offset %d cannot be read: %v", offset, err)
+		} else if err != nil {
+			time.Sleep(time.Second) // a request to the remote store may have hung since before the faults ended
 		}
 		err = readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
 			for len(pending) > 0 && pending[0].FirstOffset <= b.last {

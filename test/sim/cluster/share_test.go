@@ -289,6 +289,9 @@ func (q *queue) drain() error {
 			if q.w.compacts(p) {
 				due = slices.DeleteFunc(latestByKey(due), func(r visible) bool { return r.tombstone })
 			}
+			if !q.w.lossless { // the log may have lost an abort marker that the group has seen
+				due = slices.DeleteFunc(due, func(r visible) bool { return slices.Contains(p.aborted, r.id) })
+			}
 			// A DeleteRecords request that times out may take effect on one leader only. The group archives its records.
 			if leader := q.w.replicaAt(int(p.leader), p.topic.id, p.id); leader != nil {
 				epochs := epochsOf(leader)

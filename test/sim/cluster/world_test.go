@@ -48,7 +48,7 @@ type world struct {
 	ordered   map[uint64]bool // the idempotent producers
 	abandoned map[uint64]bool // records that their producers gave up
 	// deletions has the DeleteRecords requests, by name, since the request has no topic ID.
-	deletions map[topicPartition][]deletion
+	deletions map[topicPartition][]*deletion
 }
 
 const hostCount = 4
@@ -57,7 +57,7 @@ func newWorld(s scenario) *world {
 	w := &world{
 		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
 		history: &history{writes: map[uint64]*write{}}, quiet: make(chan struct{}), ordered: map[uint64]bool{},
-		abandoned: map[uint64]bool{}, deletions: map[topicPartition][]deletion{},
+		abandoned: map[uint64]bool{}, deletions: map[topicPartition][]*deletion{},
 	}
 	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
 	w.load, w.endLoad = context.WithCancel(context.Background())
