@@ -172,7 +172,8 @@ func (j *checker) read(
 	// the share coordinator prunes its own topic.
 	var limit, acknowledged int64
 	for _, d := range j.w.deletions[topicPartition{p.topic.name, p.id}] {
-		if limit = max(limit, d.before); d.acknowledged {
+		limit = max(limit, d.before)
+		if in, _ := d.epochs.Latest(); d.acknowledged && !p.uncleanBetween(in.Epoch, p.leaderEpoch) {
 			acknowledged = max(acknowledged, d.before)
 		}
 	}
