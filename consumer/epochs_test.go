@@ -508,7 +508,7 @@ func TestE102_stale_metadata_is_ignored(t *testing.T) {
 		p.Leader, p.LeaderEpoch = node, epoch
 		topic.Partitions = append(topic.Partitions, p)
 		resp.Topics = append(resp.Topics, topic)
-		c.update(resp, false, time.Time{})
+		c.update(resp, false, true, time.Time{})
 	}
 	want := func(node, epoch int32) {
 		t.Helper()

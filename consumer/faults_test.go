@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -173,6 +174,36 @@ func TestRollbackDistrustsReusedEpochs(t *testing.T) {
 			t.Errorf("%+v: validates %s, committable %t", c, got, m.committable())
 		}
 	}
+}
+
+// The only reachable brokers may lag for a long time, and a rollback would deliver their latest epoch again.
+func TestRollbackNeedsEveryListedBroker(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		var reachable atomic.Bool
+		v.assign(func(o *Options) {
+			o.MetadataMaxAge = time.Second
+			o.Dialer = func(ctx context.Context, network, address string) (net.Conn, error) {
+				if address == "127.0.0.1:3" && !reachable.Load() {
+					return nil, errors.New("connection refused")
+				}
+				return v.dial(ctx, network, address)
+			}
+		}, tp0)
+		rolledBack := func() bool {
+			v.consume(time.Minute)
+			v.Consumer.mu.Lock()
+			defer v.Consumer.mu.Unlock()
+			return v.Consumer.cluster.rewritten[tp0.Topic]
+		}
+		rolledBack()
+		edit(v, func(_ *kmsg.MetadataRequest, r *kmsg.MetadataResponse) {
+			r.Brokers = append(r.Brokers, kmsg.MetadataResponseBroker{NodeID: 3, Host: "127.0.0.1", Port: 3})
+			r.Topics[0].Partitions[0].LeaderEpoch = 4
+		})
+		v.want("rolled back without broker 3", rolledBack(), "false")
+		reachable.Store(true)
+		v.want("rolled back with broker 3", rolledBack(), "true")
+	})
 }
 
 // A seek that is being looked up when the topic is recreated applies to the new topic.

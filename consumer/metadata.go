@@ -30,6 +30,12 @@ type topicInfo struct {
 // rollbackDelay is how long all Metadata responses must dispute a topic's cached state before they replace it.
 const rollbackDelay = 3 * time.Second
 
+// yields reports whether one more dispute, by resp, replaces the cached state. Requests rotate over the brokers, so two
+// rounds include each broker that is reachable.
+func (t *topicInfo) yields(resp *kmsg.MetadataResponse, now time.Time) bool {
+	return t.disputes >= max(1, 2*len(resp.Brokers)) && now.Sub(t.disputedSince) >= rollbackDelay
+}
+
 // cluster caches the newest metadata received from any broker. A response with an older leader epoch, a previous topic
 // ID, fewer partitions or no such topic usually comes from a lagging broker and is ignored. If no broker confirms the
 // cached state any more, the topic was deleted or the cluster was restored from a backup, and the response is applied.
@@ -48,22 +54,21 @@ func newCluster() cluster {
 	}
 }
 
-// update applies a Metadata response; all is set if it lists every topic. It reports whether a topic is disputed, in
-// which case the caller should request metadata again.
-func (c *cluster) update(resp *kmsg.MetadataResponse, all bool, now time.Time) (disputed bool) {
+// update applies a Metadata response; all is set if it lists every topic, and confirmed if every broker has just been
+// asked. It reports whether a topic is disputed, in which case the caller should request metadata again.
+func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now time.Time) (disputed bool) {
 	for _, b := range resp.Brokers {
 		c.nodes[b.NodeID] = true
 	}
 	dispute := func(name string) {
 		t := c.topics[name]
-		if t.disputes++; t.disputes == 1 {
+		if t.disputes == 0 {
 			t.disputedSince = now
 		}
-		// Requests rotate over the brokers, so two rounds include each broker that is reachable.
-		if t.disputes > 2*len(resp.Brokers) && now.Sub(t.disputedSince) >= rollbackDelay {
+		if confirmed && t.yields(resp, now) {
 			c.remove(name)
 		} else {
-			disputed = true
+			t.disputes, disputed = t.disputes+1, true
 		}
 	}
 	listed := map[string]bool{}
@@ -88,6 +93,17 @@ func (c *cluster) update(resp *kmsg.MetadataResponse, all bool, now time.Time) (
 		}
 	}
 	return disputed
+}
+
+// needsConfirmation reports whether one more dispute would replace the state of a requested topic.
+func (c *cluster) needsConfirmation(req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse, now time.Time) bool {
+	for name, t := range c.topics {
+		if t.yields(resp, now) && (req.Topics == nil ||
+			slices.ContainsFunc(req.Topics, func(q kmsg.MetadataRequestTopic) bool { return *q.Topic == name })) {
+			return true
+		}
+	}
+	return false
 }
 
 // older reports whether t could describe the topic at a time before the cached state.
@@ -229,9 +245,10 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 		}
 		return nil, err
 	}
+	resp, confirmed := c.confirmDisputes(ctx, req, resp)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.cluster.update(resp, all, time.Now()) {
+	if c.cluster.update(resp, all, confirmed, time.Now()) {
 		c.refreshing.wanted = true
 	}
 	for _, tp := range sortedKeys(c.parts) {
@@ -243,6 +260,33 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	}
 	c.wakeAll()
 	return resp, nil
+}
+
+// confirmDisputes requests metadata from every broker of resp, if a dispute is due to be settled. A rollback moves
+// positions back, and the only reachable brokers may merely be lagging. It returns the last response, which is not
+// applied yet, and whether all brokers have responded.
+func (c *Consumer) confirmDisputes(
+	ctx context.Context, req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse,
+) (last *kmsg.MetadataResponse, confirmed bool) {
+	c.mu.Lock()
+	needed := c.cluster.needsConfirmation(req, resp, time.Now())
+	c.mu.Unlock()
+	if !needed {
+		return resp, false
+	}
+	last = resp
+	for _, b := range resp.Brokers {
+		brief, cancel := context.WithTimeout(ctx, rollbackDelay) // other topics are waiting for their metadata
+		next, err := req.RequestWith(brief, c.client.Broker(int(b.NodeID)))
+		if cancel(); err != nil {
+			return last, false
+		}
+		c.mu.Lock()
+		c.cluster.update(last, req.Topics == nil, false, time.Now())
+		c.mu.Unlock()
+		last = next
+	}
+	return last, len(resp.Brokers) > 0
 }
 
 // refresh runs one background metadata request and schedules the next.

@@ -40,10 +40,10 @@ func TestOlderMetadataNeedsConfirmation(t *testing.T) {
 	} {
 		for _, pause := range []time.Duration{rollbackDelay / 6, rollbackDelay} {
 			cache, now := newCluster(), time.Unix(1, 0)
-			cache.update(described(1, 9, 9), true, now)
+			cache.update(described(1, 9, 9), true, true, now)
 			needed := max(5, int(rollbackDelay/pause)+1)
 			for round := range 2 { // the current state ends the first dispute
-				if cache.update(described(2, 5, 5), true, now) {
+				if cache.update(described(2, 5, 5), true, true, now) {
 					t.Errorf("%s: the current state is disputed", name)
 				}
 				for i := 1; i < needed+round; i++ {
@@ -52,14 +52,14 @@ func TestOlderMetadataNeedsConfirmation(t *testing.T) {
 					if i == needed {
 						want = c.want
 					}
-					if disputed := cache.update(c.older, true, now); disputed != (i < needed) ||
+					if disputed := cache.update(c.older, true, true, now); disputed != (i < needed) ||
 						cached(&cache) != want {
 						t.Fatalf("%s, every %v, response %d: disputed %t, cached %s", name, pause, i, disputed,
 							cached(&cache))
 					}
 				}
 			}
-			if cache.update(c.older, true, now) || !cache.rewritten["t"] || cache.retired[cache.id("t")] {
+			if cache.update(c.older, true, true, now) || !cache.rewritten["t"] || cache.retired[cache.id("t")] {
 				t.Errorf("%s: the accepted state is disputed or retired", name)
 			}
 		}
@@ -70,7 +70,7 @@ func TestMetadataErrorsAndPartialResponsesChangeNothing(t *testing.T) {
 	cache, electing, other := newCluster(), described(2), described(2)
 	electing.Topics[1].ErrorCode, other.Topics = codeLeaderNotAvailable, nil
 	for _, resp := range []*kmsg.MetadataResponse{described(1, 5), electing, other, described(0, 5)} {
-		if cache.update(resp, false, time.Unix(1, 0)) || cached(&cache) != "1 5 1 1" || cache.rewritten["t"] {
+		if cache.update(resp, false, true, time.Unix(1, 0)) || cached(&cache) != "1 5 1 1" || cache.rewritten["t"] {
 			t.Errorf("after %+v: %s", resp.Topics, cached(&cache))
 		}
 	}
@@ -79,7 +79,7 @@ func TestMetadataErrorsAndPartialResponsesChangeNothing(t *testing.T) {
 // A leader hint (KIP-951) is applied only if it is newer and names a known broker.
 func TestLeaderHints(t *testing.T) {
 	cache := newCluster()
-	cache.update(described(1, 5, -1), false, time.Unix(1, 0))
+	cache.update(described(1, 5, -1), false, true, time.Unix(1, 0))
 	for i, c := range []struct {
 		tp   TopicPartition
 		hint leaderAndEpoch
