@@ -85,9 +85,8 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 			return resp, nil
 		case codeMemberIDRequired:
 			g.id = resp.MemberID
-		case codeUnknownMemberID, codeIllegalGeneration:
-			p.generation = -1
-			g.onFenced(codeError(resp.ErrorCode))
+		case codeUnknownMemberID:
+			p.onStaleMember(g, resp.ErrorCode)
 		case codeFencedInstanceID:
 			g.onFenced(codeError(resp.ErrorCode))
 			return nil, &GroupError{
@@ -102,6 +101,17 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 		if g.ctx.Err() != nil {
 			return nil, g.ctx.Err()
 		}
+	}
+}
+
+// onStaleMember handles UNKNOWN_MEMBER_ID and ILLEGAL_GENERATION. After the latter the member keeps its ID, which is
+// still in the group: a coordinator that fails over between JoinGroup and SyncGroup returns to the previous generation.
+// With a new ID, the next rebalance would wait for the session timeout of the old one.
+func (p *classic) onStaleMember(g *group, code int16) {
+	id := g.id
+	p.generation = -1
+	if g.onFenced(codeError(code)); code == codeIllegalGeneration {
+		g.id = id
 	}
 }
 
@@ -145,8 +155,7 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	case codeRebalanceInProgress:
 		return nil, errRejoin
 	case codeUnknownMemberID, codeIllegalGeneration:
-		p.generation = -1
-		g.onFenced(codeError(resp.ErrorCode))
+		p.onStaleMember(g, resp.ErrorCode)
 		return nil, errRejoin
 	case codeFencedInstanceID:
 		g.onFenced(codeError(resp.ErrorCode))
@@ -282,8 +291,7 @@ func (p *classic) heartbeat(g *group) error {
 	case codeRebalanceInProgress:
 		return errRejoin
 	case codeUnknownMemberID, codeIllegalGeneration:
-		p.generation = -1
-		g.onFenced(codeError(resp.ErrorCode))
+		p.onStaleMember(g, resp.ErrorCode)
 		return errRejoin
 	case codeFencedInstanceID:
 		g.onFenced(codeError(resp.ErrorCode))

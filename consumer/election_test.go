@@ -2,8 +2,8 @@ package consumer
 
 import (
 	"context"
-
 	"fmt"
+	"log/slog"
 	"sync"
 	"testing"
 	"time"
@@ -226,7 +226,11 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 				moved = append(moved, ev)
 			}
 		}}
-	a, b := join1(t, o, y), join1(t, o, y)
+	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
+	o.Logger = log.With("consumer", "a")
+	a := join1(t, o, y)
+	o.Logger = log.With("consumer", "b")
+	b := join1(t, o, y)
 	for i, n := range nodes {
 		produced(t, client, topic, 4, 200*i, 100)
 		n.Kill()

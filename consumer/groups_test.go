@@ -103,7 +103,12 @@ func join1(t *testing.T, o Options, y *tally) *member {
 func (m *member) end() {
 	m.stop()
 	<-m.done
-	closed(m.t, m.Consumer)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+	defer cancel()
+	// The last commit is rejected if another member has just caused a rebalance. The tally counts the duplicates.
+	if err := m.Close(ctx); err != nil && !errors.As(err, new(*CommitError)) {
+		m.t.Errorf("close: %v", err)
+	}
 }
 
 func (m *member) rebalances() []string {

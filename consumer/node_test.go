@@ -123,8 +123,10 @@ func cluster3(t *testing.T, settings ...string) []*node {
 		}
 	}
 	t.Cleanup(func() {
-		for _, n := range nodes {
-			n.Kill()
+		for i, n := range nodes {
+			if n.Kill(); t.Failed() {
+				t.Logf("log of node %d:\n%s", i+1, n.Log())
+			}
 		}
 	})
 	if err != nil {

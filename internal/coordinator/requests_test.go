@@ -310,6 +310,7 @@ func TestMarkerRetriesBackOffAndAreCounted(t *testing.T) {
 		expect(t, "[0s 20ms 60ms 140ms 300ms 620ms 1.26s 2.26s 2.5s]", tries)
 		l.mu.Unlock()
 		<-time.After(75 * time.Second)
+		synctest.Wait() // a retry is due at this instant
 		stats, loaded := tx.Stats(t.Context())
 		expect(t, "{map[CompleteAbort:1 CompleteCommit:1 PrepareCommit:1] 1 1 1 1} 1", stats, loaded)
 		listed, err := tx.List(t.Context(), txn.Filter{States: []txn.State{txn.PrepareCommit}, Duration: -1})
