@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"fmt"
@@ -40,6 +41,48 @@ func replayOn(job replay.Job, cpu int) (*replay.Result, error) {
 	}
 	var r replay.Result
 	return &r, json.Unmarshal(out.Bytes(), &r)
+}
+
+// A listener is a running job that accepts a connection.
+type listener struct {
+	addr string
+	cmd  *exec.Cmd
+	out  *bufio.Reader
+}
+
+// listen starts a job on one processor, or on any for -1, and waits for its address. The caller must call kill.
+func listen(job replay.Job, cpu int) (*listener, error) {
+	cmd, err := generator(job)
+	if err != nil {
+		return nil, err
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
+	cmd.Stderr = os.Stderr
+	if err := startOn(cmd, cpu); err != nil {
+		return nil, err
+	}
+	l := &listener{cmd: cmd, out: bufio.NewReader(out)}
+	line, err := l.out.ReadString('\n')
+	if err != nil {
+		l.kill()
+		return nil, fmt.Errorf("%s job printed no address: %w", job.Kind, err)
+	}
+	l.addr = strings.TrimSpace(line)
+	return l, nil
+}
+
+// result waits for the job's result.
+func (l *listener) result() (r replay.Result, err error) {
+	err = json.NewDecoder(l.out).Decode(&r)
+	return r, err
+}
+
+func (l *listener) kill() {
+	_ = l.cmd.Process.Kill()
+	_ = l.cmd.Wait()
 }
 
 func generator(job replay.Job) (*exec.Cmd, error) {
@@ -252,30 +295,12 @@ func (b *bench) bareSendfile(s server, topic string) (rate float64, err error) {
 	if err != nil || len(dirs) == 0 {
 		return 0, fmt.Errorf("no files of %s: %w", topic, err)
 	}
-	cmd, err := generator(replay.Job{Kind: replay.Sendfile, Dir: dirs[0]})
+	sender, err := listen(replay.Job{Kind: replay.Sendfile, Dir: dirs[0]}, 1)
 	if err != nil {
 		return 0, err
 	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return 0, err
-	}
-	if err := startOn(cmd, 1); err != nil {
-		return 0, err
-	}
-	defer func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	}()
-	addr := make([]byte, 64)
-	n, err := out.Read(addr)
-	if err != nil {
-		return 0, err
-	}
-	go func() { _, _ = io.Copy(io.Discard, out) }()
-	result, err := b.replayed(replay.Job{
-		Kind: replay.Discard, Addr: strings.TrimSpace(string(addr[:n])), Seconds: b.seconds / 2,
-	})
+	defer sender.kill()
+	result, err := b.replayed(replay.Job{Kind: replay.Discard, Addr: sender.addr, Seconds: b.seconds / 2})
 	if err != nil {
 		return 0, err
 	}

@@ -15,6 +15,7 @@ import (
 	"os/signal"
 	"regexp"
 	"runtime"
+	"sync"
 	"syscall"
 	"time"
 
@@ -27,14 +28,16 @@ type bench struct {
 	scratch string
 	kafka   bool
 	rounds  int
-	seconds float64 // duration of a measurement
-	bytes   int64   // byte limit of a measurement
-	replica float64 // GB in the partition of the new tiered replica
+	seconds float64       // duration of a measurement
+	bytes   int64         // byte limit of a measurement
+	replica float64       // GB in the partition of the new tiered replica
+	sustain time.Duration // duration of the sustained row, per server
 	profile string
 	json    string
 	rows    []row
 
-	clusters []*trio // running during the three-node rows
+	clusters []*trio    // running during the three-node rows
+	files    sync.Mutex // held while an input file is written
 }
 
 func main() {
@@ -54,12 +57,16 @@ func main() {
 	flag.Float64Var(&b.seconds, "seconds", 0, "seconds of load in each measurement (default 2; 0.7 with -quick)")
 	flag.StringVar(&b.profile, "cpuprofile", "", "write one Stele CPU profile per row to this directory")
 	flag.Float64Var(&b.replica, "replica-gb", 10, "size of the partition that gets a new replica, tiered and not")
+	flag.DurationVar(&b.sustain, "sustain", 10*time.Minute, "duration of the sustained row, per server; at least 1m")
 	quick := flag.Bool("quick", false, "fewer rows, one round, short measurements")
 	all := flag.Bool("all", false, "run every combination of produce parameters")
 	list := flag.Bool("list", false, "list the rows and exit")
 	printOnly := flag.Bool("print", false, "print the results in the -json file and exit")
 	noKafka := flag.Bool("no-kafka", false, "measure only Stele")
 	flag.Parse()
+	if b.sustain < time.Minute {
+		fail(errors.New("-sustain must be at least 1m, so that the consumer lags by several segments"))
+	}
 	b.kafka = !*noKafka
 	b.bytes = 1 << 30
 	b.seconds, b.rounds = cmp.Or(b.seconds, 2), cmp.Or(b.rounds, 3)

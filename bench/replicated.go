@@ -17,7 +17,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
 )
 
@@ -57,7 +56,7 @@ func ledFrom(leader int32) []int32 { return []int32{leader, leader%3 + 1, (leade
 var ledByEach = [][]int32{ledFrom(1), ledFrom(2), ledFrom(3)}
 
 // withTopics measures on new topics, one for each list of replicas, in which every partition has replicated a first
-// record.
+// record. A nil list gives a topic three replicas and spreads its leaders.
 func (b *bench) withTopics(
 	c *trio, partitions int, replicas [][]int32, measure func(topics []string) (map[string]float64, error),
 ) (map[string]float64, error) {
@@ -70,8 +69,11 @@ func (b *bench) withTopics(
 			Topic: fmt.Sprint("replicated", c.topics), NumPartitions: -1, ReplicationFactor: -1,
 		}
 		for p := range int32(partitions) {
-			t.ReplicaAssignment = append(t.ReplicaAssignment,
-				kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: brokers})
+			assigned := kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: brokers}
+			if brokers == nil {
+				assigned.Replicas = ledByEach[p%3]
+			}
+			t.ReplicaAssignment = append(t.ReplicaAssignment, assigned)
 			first = append(first, &kgo.Record{Topic: t.Topic, Partition: p})
 		}
 		req.Topics, topics = append(req.Topics, t), append(topics, t.Topic)
@@ -131,21 +133,7 @@ func (b *bench) warmTrios(
 	return b.trios(once)
 }
 
-// costOf runs work, and adds to its result the processor time of all three nodes.
-func (c *trio) costOf(work func(*replay.Result) error) (map[string]float64, error) {
-	var r replay.Result
-	count := func(sign float64) (errs error) {
-		for _, m := range c.members {
-			used, err := probe.CPU(m.Pid())
-			r.BrokerCPU, errs = r.BrokerCPU+sign*used.Seconds(), errors.Join(errs, err)
-		}
-		return errs
-	}
-	err := errors.Join(count(-1), work(&r), count(+1))
-	values := throughput(&r)
-	values["requests"] = float64(r.Requests) / r.Seconds
-	return values, err
-}
+func (c *trio) pids() []int { return []int{c.members[0].Pid(), c.members[1].Pid(), c.members[2].Pid()} }
 
 // produceJob replays batches of 16 KiB on one connection.
 func produceJob(leader member, topic string, partitions int, seconds float64, bytes int64) replay.Job {
@@ -158,7 +146,7 @@ func produceJob(leader member, topic string, partitions int, seconds float64, by
 func (b *bench) replicatedProduce(_ []server, r *row) ([]figure, error) {
 	samples, err := b.warmTrios(r, r.load.partitions, ledByEach[:r.load.conns],
 		func(c *trio, topics []string) (map[string]float64, error) {
-			return c.costOf(func(total *replay.Result) error {
+			return costOf(c.pids(), func(total *replay.Result) error {
 				var generators errgroup.Group
 				results := make([]*replay.Result, len(topics))
 				for i, topic := range topics {
@@ -211,7 +199,7 @@ func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
 		if err := commit(); err != nil { // discovers the coordinator and leaders
 			return nil, err
 		}
-		return c.costOf(func(total *replay.Result) (err error) {
+		return costOf(c.pids(), func(total *replay.Result) (err error) {
 			for began := time.Now(); err == nil &&
 				total.Seconds < b.seconds; total.Seconds = time.Since(began).Seconds() {
 				err = commit()
@@ -254,7 +242,7 @@ func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 		if err := reaches(1); err != nil {
 			return nil, err
 		}
-		values, err := c.costOf(func(total *replay.Result) error {
+		values, err := costOf(c.pids(), func(total *replay.Result) error {
 			began, had := time.Now(), has
 			err := reaches(size)
 			total.Bytes, total.Seconds = size-had, time.Since(began).Seconds()

@@ -76,6 +76,10 @@ func allRows(every bool) []row {
 		},
 		{name: "clean restart with 20,000 partitions, Stele alone", section: sectionProcess, measure: (*bench).mostRow},
 	}
+	rows = append(append(rows, bulkRows()...), row{
+		name: "sustained: 50,000 records/s of 1 KiB", section: sectionSustained, measure: (*bench).sustainedRow,
+		targets: targets{cpuAtMost: 0.6, p99AtMost: 0.5, memoryAtMost: 0.2},
+	})
 	rows = append(append(rows, replicatedRows()...),
 		row{
 			name: "kill -9 of the active controller to the next created topic", section: sectionCluster, fixture: three,

@@ -131,15 +131,18 @@ func evict(s server, topic string) error {
 			return err
 		}
 		for _, name := range names {
-			f, err := os.Open(name)
-			if err != nil {
-				return err
-			}
-			err = errors.Join(f.Sync(), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
-			if err != nil {
+			if err := evictFile(name); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+func evictFile(name string) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
 }

@@ -22,15 +22,23 @@ func ResetPeak(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0o200)
 }
 
+// DiskReads returns the bytes that a process has read from storage, not from the page cache.
+func DiskReads(pid int) (int64, error) { return number(pid, "io", "read_bytes:") }
+
 func status(pid int, field string) (int64, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	kib, err := number(pid, "status", field)
+	return kib << 10, err
+}
+
+// number returns the value of a field in one of a process's files in /proc.
+func number(pid int, file, field string) (int64, error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
 	if err != nil {
 		return 0, err
 	}
 	for line := range strings.Lines(string(text)) {
 		if rest, ok := strings.CutPrefix(line, field); ok {
-			kib, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			return kib << 10, err
+			return strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
 		}
 	}
 	return 0, fmt.Errorf("process %d has no %s (it has ended)", pid, field)

@@ -30,6 +30,7 @@ const (
 	Latency  = "latency"  // a record at a time at a fixed rate, and a consumer that waits for it
 	Discard  = "discard"  // read from Addr (Sendfile) and drop it
 	Sendfile = "sendfile" // serve the files of Dir to one connection by bare sendfile
+	Store    = "store"    // checksum the bytes of one connection, write them to Dir and forward them to Peers
 )
 
 // Job describes a workload. Fields that do not apply to its kind are zero.
@@ -51,8 +52,9 @@ type Job struct {
 	Seconds               float64
 	Bytes                 int64 // of records, before compression
 	Passes                int
-	Rate                  int    // records per second, for Latency
-	Dir                   string // for Sendfile
+	Rate                  int      // records per second, for Latency
+	Dir                   string   // for Sendfile and Store
+	Peers                 []string // addresses of other Store jobs
 }
 
 // Result holds a job's measurements.
@@ -75,6 +77,7 @@ func Main(in io.Reader, out io.Writer) error {
 	run := map[string]func(*Job) (*Result, error){
 		Produce: produce, Consume: consume, Latency: latency, Discard: discard,
 		Sendfile: func(j *Job) (*Result, error) { return serveFiles(j, out) },
+		Store:    func(j *Job) (*Result, error) { return store(j, out) },
 	}[job.Kind]
 	if run == nil {
 		return fmt.Errorf("unknown kind of job %q", job.Kind)

@@ -21,12 +21,7 @@ func serveFiles(j *Job, out io.Writer) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	fmt.Fprintln(out, l.Addr())
-	nc, err := l.Accept()
+	nc, err := acceptOne(out)
 	if err != nil {
 		return nil, err
 	}
