@@ -113,9 +113,6 @@ func fields(v reflect.Value) string {
 func newQueue(t *testing.T, addr, name string, groupSettings ...string) *queue {
 	q := &queue{t: t, addr: addr, name: name}
 	q.conn = q.dial()
-	q.id = q.must(&kmsg.CreateTopicsRequest{TimeoutMillis: 30_000, Topics: []kmsg.CreateTopicsRequestTopic{
-		{Topic: name, NumPartitions: 1, ReplicationFactor: 1},
-	}}).(*kmsg.CreateTopicsResponse).Topics[0].TopicID
 	resource := kmsg.IncrementalAlterConfigsRequestResource{
 		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: name,
 	}
@@ -126,6 +123,10 @@ func newQueue(t *testing.T, addr, name string, groupSettings ...string) *queue {
 		})
 	}
 	q.must(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}})
+	// The broker applies metadata in order, so it has the settings once it knows the topic.
+	q.id = q.must(&kmsg.CreateTopicsRequest{TimeoutMillis: 30_000, Topics: []kmsg.CreateTopicsRequestTopic{
+		{Topic: name, NumPartitions: 1, ReplicationFactor: 1},
+	}}).(*kmsg.CreateTopicsResponse).Topics[0].TopicID
 	q.must(&kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{name}})
 	q.until(q.heartbeat("first", 0), func(s string) bool { return strings.Contains(s, "Partitions=[0]") })
 	return q
