@@ -223,6 +223,10 @@ func TestAFullOutageWithOneDamagedReplicaNeedsNoOperator(t *testing.T) {
 	for _, n := range c.brokers {
 		n.pause() // so that no replica leaves the ISR
 	}
+	// Kill waits for the exit, during which the controller could fence one broker while the others still seem alive.
+	for _, n := range c.brokers {
+		_ = n.Cmd.Process.Kill()
+	}
 	for _, n := range c.brokers {
 		n.Kill()
 	}
