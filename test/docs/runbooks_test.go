@@ -84,7 +84,7 @@ func rollingRestart(t *testing.T) {
 	r.verify()
 	checkGroup(h, r)
 	h.sh("ssh node2 sudo systemctl stop stele")
-	h.mustFail("stele doctor --in-sync", "the cluster is not healthy")
+	h.mustFail("stele doctor --in-sync --timeout 1m", "the cluster is not healthy")
 }
 
 func diskReplacement(t *testing.T) {
