@@ -30,7 +30,8 @@ type run struct {
 	tape     *tape
 	versions map[int16][2]int16 // version range that both servers support, by key
 
-	lastPhase bool // the lanes of LastKeys are running
+	lastPhase  bool // the lanes of LastKeys are running
+	phaseBegan time.Time
 }
 
 // lane is an independent sequence of requests, with its own connections, topics and groups.

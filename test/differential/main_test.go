@@ -62,6 +62,7 @@ func TestDifferential(t *testing.T) {
 		kafka.started = r.started
 	}
 	r.began = time.Now()
+	r.phaseBegan = r.began
 	r.agree(t)
 	r.elect()
 	r.everything()
@@ -170,7 +171,7 @@ var alone = map[int16]bool{
 // listings that other lanes compare, and change there as sessions expire.
 func (r *run) everything() {
 	r.phase(FirstKeys)
-	r.lastPhase = true
+	r.lastPhase, r.phaseBegan = true, time.Now()
 	r.electShareCoordinator()
 	r.phase(LastKeys)
 }
@@ -287,8 +288,11 @@ func (r *run) broke(what string) {
 
 var errLate = errors.New("out of time")
 
-// late reports whether the run has exceeded its time budget.
-func (r *run) late() bool { return time.Since(r.began) > 260*time.Second }
+// phaseBudget is the time for one phase. It is below the session timeout of the group members that a phase creates.
+const phaseBudget = 260 * time.Second
+
+// late reports whether the current phase has exceeded its time budget.
+func (r *run) late() bool { return time.Since(r.phaseBegan) > phaseBudget }
 
 // generate calls each for every version of an API.
 func (r *run) generate(key int16, what string, each func(l *lane, f *fixture, key, version int16)) {
