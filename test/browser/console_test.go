@@ -15,6 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/config"
@@ -56,7 +57,8 @@ func startCluster(t *testing.T) *cluster {
 			"super.users=User:ANONYMOUS;User:admin", "offsets.topic.num.partitions=1", "default.replication.factor=3",
 			"offsets.topic.replication.factor=3", "transaction.state.log.replication.factor=3",
 			"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "min.insync.replicas=1",
-			"broker.heartbeat.interval.ms=200", "auto.leader.rebalance.enable=false")
+			"broker.heartbeat.interval.ms=200", "auto.leader.rebalance.enable=false",
+			"broker.session.timeout.ms=45000") // surviveHungBroker needs the hung broker to remain the leader
 		must(t, c.nodes[id].Start(filepath.Join(c.dir, fmt.Sprint(id)), c.settings[id]...))
 		t.Cleanup(c.nodes[id].Kill)
 	}
@@ -99,6 +101,20 @@ func (c *cluster) await(leader int32, inSync int) {
 		}
 		return nil
 	})
+}
+
+// awaitQuota waits until every broker has a quota. The quotas page queries any broker, and does not reload.
+func (c *cluster) awaitQuota() {
+	c.t.Helper()
+	for id := 1; id <= 3; id++ {
+		harness.Eventually(c.t, 30*time.Second, 20*time.Millisecond, func() error {
+			resp, err := kmsg.NewPtrDescribeClientQuotasRequest().RequestWith(c.t.Context(), c.client.Broker(id))
+			if err == nil && len(resp.Entries) == 0 {
+				err = fmt.Errorf("broker %d has no quota", id)
+			}
+			return err
+		})
+	}
 }
 
 func (c *cluster) assign(replicas ...int32) {
@@ -279,6 +295,7 @@ func inspectCluster(c *cluster, b *tab) {
 	must(c.t, producer.ProduceSync(ctx, &kgo.Record{Topic: "payments"}).FirstErr())
 	must(c.t, admin.AlterQuotas(ctx, c.adm, admin.QuotaEntity{ClientID: hostile, Types: []string{"client-id"}},
 		[]kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 5e6}}, false))
+	c.awaitQuota()
 	_, err := c.adm.CreateACLs(ctx,
 		kadm.NewACLs().Allow("User:guest").Topics("orders", hostile).Operations(kadm.OpDescribe).
 			ResourcePatternType(kadm.ACLPatternLiteral))
