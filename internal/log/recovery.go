@@ -735,9 +735,11 @@ func (d *loader) install() error {
 	}
 	l.setSegments(d.segs)
 	if !d.producersDone {
-		if err := l.restoreProducers(l.leo); err != nil {
+		p, err := l.replayProducers(l.list.segs, l.stateOf, l.leo, l.hw)
+		if err != nil {
 			return err
 		}
+		l.installProducers(p)
 	}
 	if err := d.restoreTxnIndexes(); err != nil {
 		return err

@@ -308,6 +308,27 @@ func TestATruncationKeepsNoFewerBatchesThanItsEndOffsetImplies(t *testing.T) {
 	}
 }
 
+func TestATruncationWaitsForTheRepairOfABatchThatItReplays(t *testing.T) {
+	t.Parallel()
+	x, peer := newTester(t, DefaultConfig()).open(), newTester(t, DefaultConfig()).open()
+	for _, y := range []*tester{x, peer} {
+		y.append(idempotent(1, 0, 0, 3, true))
+		y.end(marker(1, 0, false, 0))
+		y.commit()
+	}
+	x.append(batch(3, 4, ts0))
+	x.flip(0, record.HeaderSize+2, 1)
+	err := x.log.TruncateTo(4, "test")
+	if _, named := errors.AsType[*CorruptError](err); !named || !errors.Is(err, ErrNeedsRepair) ||
+		x.log.Err() != nil || x.leo() != 7 {
+		t.Fatalf("before the repair: %v; the log ends at %d, with error %v", err, x.leo(), x.log.Err())
+	}
+	if err := errors.Join(x.repairFrom(peer), x.log.TruncateTo(4, "test")); err != nil || x.leo() != 4 ||
+		!slices.Equal(x.aborted(), peer.aborted()) {
+		t.Errorf("after the repair: %v; the log ends at %d, with aborted transactions %v", err, x.leo(), x.aborted())
+	}
+}
+
 func TestALookupByTimeReportsTheOffsetOfAnInvalidHeader(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, DefaultConfig()).open()

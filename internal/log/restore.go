@@ -12,17 +12,11 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// restoreProducers rebuilds the producer state as of offset upTo from the newest usable snapshot and the batches after
-// it.
-func (l *Log) restoreProducers(upTo int64) error {
-	p, err := l.replayProducers(l.list.segs, l.stateOf, upTo, l.hw)
-	if err != nil {
-		return err
-	}
+// installProducers replaces the producer state with the result of replayProducers, and keeps what a replay cannot know.
+func (l *Log) installProducers(p producer.Table) {
 	p.KeepBatches(&l.producers)
 	p.KeepDeleted(&l.producers, l.logStartForLoad())
 	l.producers = p
-	return nil
 }
 
 // recoverDeletedProducers adds the producers whose batches are below the log start offset, if recovery scanned from
@@ -230,6 +224,7 @@ func replaySegment(
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
 	pos := int64(0)
+	var buf []byte // for the batches whose CRC is checked
 	if from > seg.base {
 		var err error
 		if pos, err = st.offsets.Lookup(from - seg.base - 1); err != nil {
@@ -253,9 +248,11 @@ func replaySegment(
 		}
 		// Repair does not correct producer state, so a header that changes it in any other way needs a valid CRC.
 		if b.LastOffset() >= from && !continuesProducer(p, b) {
-			if b, err = (&batchScanner{file: seg.file, pos: pos, end: pos + int64(size)}).next(); err != nil {
+			whole := batchScanner{file: seg.file, pos: pos, end: pos + int64(size), buf: buf}
+			if b, err = whole.next(); err != nil {
 				return unreadable(dir, seg, pos, err)
 			}
+			buf = whole.buf
 		}
 		if b.LastOffset() >= from && b.HasProducerID() {
 			if e, ok := p.Appended(b, wall); ok {

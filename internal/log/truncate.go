@@ -16,7 +16,7 @@ import (
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
 // it only drops epochs without records. Existing views are unaffected. Protecting them and lowering the recovery point
 // need disk space, so on a full disk it may remove nothing and return an error for which IsFull is true. It also changes
-// nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches.
+// nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches, or ErrNeedsRepair.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	err := l.truncateTo(offset, reason, false)
 	if err == errNotContiguous {
@@ -47,7 +47,8 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 	}
 	from, bytes, committed := l.leo, l.sealedSize+l.active.size, l.cur.Load().HighWatermark
 	if err := l.truncateAt(offset, scrubbed); err != nil {
-		if _, inside := errors.AsType[*InsideDamageError](err); inside || err == errNotContiguous {
+		if _, inside := errors.AsType[*InsideDamageError](err); inside || err == errNotContiguous ||
+			errors.Is(err, ErrNeedsRepair) {
 			return err
 		}
 		if errors.Is(err, errTorn) { // a damaged batch is not a failure of the directory
@@ -100,6 +101,10 @@ func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 	if err != nil {
 		return err
 	}
+	producers, err := l.producersAt(i, &st)
+	if err != nil {
+		return err
+	}
 	if err := l.lowerRecoveryPoint(end); err != nil {
 		return err
 	}
@@ -126,7 +131,25 @@ func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 	if err := l.replaceTail(kept, seg, st, first, copied); err != nil {
 		return err
 	}
-	return l.afterTruncation()
+	return l.afterTruncation(producers)
+}
+
+// ErrNeedsRepair means that a truncation must replay a damaged batch to rebuild the producer state. The error also
+// wraps a *CorruptError for the segment. The log is unchanged, and the truncation can be retried after Repair.
+var ErrNeedsRepair = errors.New("the truncation waits for the repair of a segment")
+
+// producersAt returns the producer state of the log if segment i, with state st, were its last.
+func (l *Log) producersAt(i int, st *segmentState) (producer.Table, error) {
+	p, err := l.replayProducers(l.list.segs[:i+1], func(k int) *segmentState {
+		if k == i {
+			return st
+		}
+		return l.stateOf(k)
+	}, st.end, min(l.hw, st.end))
+	if errors.Is(err, errTorn) {
+		err = fmt.Errorf("%w: %w", ErrNeedsRepair, err)
+	}
+	return p, err
 }
 
 // lowerRecoveryPoint durably lowers the recovery point to at most offset. It must precede the removal of the records
@@ -311,7 +334,7 @@ func copyFile(fsys vfs.FS, f vfs.File, size int64, path string) error {
 }
 
 // afterTruncation rewinds the producer state, snapshots and indexes to the new log end offset.
-func (l *Log) afterTruncation() error {
+func (l *Log) afterTruncation(producers producer.Table) error {
 	if err := l.removeSnapshotsAbove(l.leo); err != nil {
 		return err
 	}
@@ -322,9 +345,7 @@ func (l *Log) afterTruncation() error {
 		}
 		l.dirSynced = l.dirChanges
 	}
-	if err := l.restoreProducers(l.leo); err != nil {
-		return err
-	}
+	l.installProducers(producers)
 	l.producers.Replicated(l.hw)
 	if err := l.writeIndexes(true); err != nil {
 		l.reportIndexError(err)

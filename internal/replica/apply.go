@@ -295,7 +295,9 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	}
 	changes.roleChange(was, is, p.Positions().End, a)
 	if err != nil {
-		_ = p.failedIO(err)
+		m.fetchers.forget(p) // a fetch would continue after records that cannot be validated
+		m.o.Logger.Error("failed to truncate a log without leader epochs; replication resumes in the next leader epoch",
+			"topic", p.topic, "partition", p.id, "cause", p.failedIO(err))
 		return
 	}
 	if start.Restart || was.Leader != is.Leader {

@@ -578,7 +578,7 @@ func (p *Partition) asFollower(q FollowQuery, truncates bool, f func() error) (c
 	if errors.As(err, &corrupt) {
 		return core.FollowBackoff, err // nothing was appended; the corruption may be transient
 	}
-	if log.IsFull(err) || errors.Is(err, errRebuildInSync) {
+	if log.IsFull(err) || errors.Is(err, errRebuildInSync) || errors.Is(err, log.ErrNeedsRepair) {
 		return core.FollowBackoff, err // the log is intact, and the cause is temporary
 	}
 	return core.FollowFail, err

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"os"
 	"slices"
@@ -9,7 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -183,5 +186,48 @@ func TestDisablingTheScrubEndsTheScanOfASegment(t *testing.T) {
 		if n.m.ScrubStats().LastPass.IsZero() {
 			t.Error("the pass did not resume")
 		}
+	})
+}
+
+// linePeer serves a repair from the leader of a pair.
+type linePeer struct{ line *fakeLeader }
+
+func (l linePeer) Read(ctx context.Context, q FollowQuery) (Followed, error) {
+	records, err := l.line.leader.partition(q.Topic).ReadLog(q.FetchOffset, make([]byte, 0, 1<<10))
+	return Followed{Records: records}, errors.Join(err, ctx.Err())
+}
+
+func (linePeer) Close() {}
+
+func TestAFollowerRepairsADamagedMarkerAndThenTruncates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.line.setDown(errors.New("unreachable"))
+		p.f.reopen(func() {}, func(o *Options) {
+			o.BrokerID, o.Leader = 2, func(int32) Leader { return p.line }
+			o.Peer = func(int32) Peer { return linePeer{p.line} }
+		})
+		for i, n := range []*node{p.l, p.f} {
+			n.history(int32(i+1), 0, 2, epochEntry{0, 0})
+			marker := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7}, 1000)
+			_, err := n.partition("t").log().AppendAsLeader(marker, 0, log.AppendOptions{Origin: log.OriginCoordinator})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		p.f.damageLastBatch()
+		p.l.elect("t", 1)
+		for i, n := range []*node{p.l, p.f} { // the logs diverge at offset 3
+			if r := n.produceAcks("t", 1, stamped(1+i, 5000)); r.Err != nil {
+				t.Fatal(r.Err)
+			}
+		}
+		p.f.elect("t", 1)
+		p.line.setDown(nil)
+		settle(10 * time.Second)
+		if err := p.f.partition("t").Err(); err != nil {
+			t.Fatal(err)
+		}
+		p.same(t)
 	})
 }
