@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -106,7 +107,8 @@ func (m *member) end() {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	// The last commit is rejected if another member has just caused a rebalance. The tally counts the duplicates.
-	if err := m.Close(ctx); err != nil && !errors.As(err, new(*CommitError)) {
+	err := m.Close(ctx)
+	if err != nil && !errors.Is(err, kerr.IllegalGeneration) && !errors.Is(err, kerr.RebalanceInProgress) {
 		m.t.Errorf("close: %v", err)
 	}
 }

@@ -25,15 +25,34 @@ type topicInfo struct {
 	// disputes counts the consecutive responses that described an older state of the topic, or no such topic.
 	disputes      int
 	disputedSince time.Time
+	brokers       []int32 // live when the cached state was last reported
 }
 
-// rollbackDelay is how long all Metadata responses must dispute a topic's cached state before they replace it.
-const rollbackDelay = 3 * time.Second
+// How long all Metadata responses must dispute a topic's cached state before they replace it. The longer delay applies
+// if they omit a broker that was live in that state: a broker that is cut off from the controller may list only itself.
+const (
+	rollbackDelay        = 3 * time.Second
+	partialRollbackDelay = 5 * time.Minute
+)
 
 // yields reports whether one more dispute, by resp, replaces the cached state. Requests rotate over the brokers, so two
 // rounds include each broker that is reachable.
 func (t *topicInfo) yields(resp *kmsg.MetadataResponse, now time.Time) bool {
-	return t.disputes >= max(1, 2*len(resp.Brokers)) && now.Sub(t.disputedSince) >= rollbackDelay
+	if t.disputes < max(1, 2*len(resp.Brokers)) {
+		return false
+	}
+	delay, listed := rollbackDelay, brokerIDs(resp)
+	if slices.ContainsFunc(t.brokers, func(id int32) bool { return !slices.Contains(listed, id) }) {
+		delay = partialRollbackDelay
+	}
+	return now.Sub(t.disputedSince) >= delay
+}
+
+func brokerIDs(resp *kmsg.MetadataResponse) (ids []int32) {
+	for _, b := range resp.Brokers {
+		ids = append(ids, b.NodeID)
+	}
+	return ids
 }
 
 // cluster caches the newest metadata received from any broker. A response with an older leader epoch, a previous topic
@@ -57,8 +76,9 @@ func newCluster() cluster {
 // update applies a Metadata response; all is set if it lists every topic, and confirmed if every broker has just been
 // asked. It reports whether a topic is disputed, in which case the caller should request metadata again.
 func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now time.Time) (disputed bool) {
-	for _, b := range resp.Brokers {
-		c.nodes[b.NodeID] = true
+	brokers := brokerIDs(resp)
+	for _, id := range brokers {
+		c.nodes[id] = true
 	}
 	dispute := func(name string) {
 		t := c.topics[name]
@@ -84,7 +104,9 @@ func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now t
 			known.disputes = 0
 		}
 		if t.ErrorCode == codeNone && (!c.retired[t.TopicID] || c.topics[*t.Topic] == nil) {
-			c.merge(t)
+			if known := c.merge(t); known.disputes == 0 {
+				known.brokers = brokers
+			}
 		}
 	}
 	for name := range c.topics {
@@ -131,7 +153,7 @@ func (c *cluster) remove(topic string) {
 	c.rewritten[topic] = true
 }
 
-func (c *cluster) merge(t *kmsg.MetadataResponseTopic) {
+func (c *cluster) merge(t *kmsg.MetadataResponseTopic) *topicInfo {
 	name := *t.Topic
 	if c.replaced(name, t.TopicID) {
 		c.remove(name)
@@ -149,6 +171,7 @@ func (c *cluster) merge(t *kmsg.MetadataResponseTopic) {
 	for _, p := range t.Partitions {
 		known.setLeader(p.Partition, leaderAndEpoch{p.Leader, fromWire(p.LeaderEpoch)})
 	}
+	return known
 }
 
 // id returns the ID of a topic, or zero if it is unknown.

@@ -66,6 +66,19 @@ func TestOlderMetadataNeedsConfirmation(t *testing.T) {
 	}
 }
 
+// A broker that is cut off from the controller can list only itself, and so confirm its own stale state.
+func TestOlderMetadataWithoutAKnownBrokerWaitsLonger(t *testing.T) {
+	cache, start, isolated := newCluster(), time.Unix(1, 0), described(1, 4)
+	isolated.Brokers = isolated.Brokers[:1]
+	cache.update(described(1, 5), true, true, start)
+	for elapsed := time.Duration(0); elapsed <= partialRollbackDelay; elapsed += time.Second {
+		disputed := cache.update(isolated, true, true, start.Add(elapsed))
+		if want := elapsed < partialRollbackDelay; disputed != want || cache.rewritten["t"] == want {
+			t.Fatalf("after %v: disputed %t, cached %s", elapsed, disputed, cached(&cache))
+		}
+	}
+}
+
 func TestMetadataErrorsAndPartialResponsesChangeNothing(t *testing.T) {
 	cache, electing, other := newCluster(), described(2), described(2)
 	electing.Topics[1].ErrorCode, other.Topics = codeLeaderNotAvailable, nil
