@@ -71,13 +71,13 @@ func (t *ConfigTarget) brokers() []int32 {
 func DescribeConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget) ([]kadm.Config, error) {
 	var resources kadm.ResourceConfigs
 	var err error
-	switch adm := kadm.NewClient(client); {
+	switch {
 	case target.Topic != "":
-		resources, err = adm.DescribeTopicConfigs(ctx, target.Topic)
+		resources, err = describeOnBootstrap(ctx, client, kmsg.ConfigResourceTypeTopic, target.Topic)
 	case target.Group != "":
-		resources, err = describeGroupConfigs(ctx, client, target.Group)
+		resources, err = describeOnBootstrap(ctx, client, kmsg.ConfigResourceTypeGroupConfig, target.Group)
 	default:
-		resources, err = adm.DescribeBrokerConfigs(ctx, target.brokers()...)
+		resources, err = kadm.NewClient(client).DescribeBrokerConfigs(ctx, target.brokers()...)
 	}
 	if err != nil {
 		return nil, target.wrapError("show", err)
@@ -175,12 +175,12 @@ func AlterConfigs(
 	return nil
 }
 
-// describeGroupConfigs and alterGroupConfigs are the counterparts of kadm's methods for topics.
-func describeGroupConfigs(ctx context.Context, client *kgo.Client, group string) (kadm.ResourceConfigs, error) {
+// describeOnBootstrap queries the same broker each time, so that a change that awaitConfigs has seen stays visible.
+func describeOnBootstrap(
+	ctx context.Context, client *kgo.Client, kind kmsg.ConfigResourceType, name string,
+) (kadm.ResourceConfigs, error) {
 	resp, err := requestBootstrap(ctx, client, &kmsg.DescribeConfigsRequest{
-		Resources: []kmsg.DescribeConfigsRequestResource{
-			{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group},
-		},
+		Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name}},
 	})
 	if err != nil {
 		return nil, err
@@ -197,6 +197,7 @@ func describeGroupConfigs(ctx context.Context, client *kgo.Client, group string)
 	return resources, nil
 }
 
+// alterGroupConfigs is the counterpart of kadm's methods for topics.
 func alterGroupConfigs(
 	ctx context.Context, client *kgo.Client, group string, changes []kadm.AlterConfig, dryRun bool,
 ) (results kadm.AlterConfigsResponses, err error) {

@@ -273,7 +273,8 @@ func ResetOffsets(
 	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
 	x, _, err := membersOf(ctx, client, what, group)
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
-	for tries := 0; errors.Is(err, kerr.CoordinatorNotAvailable) && tries < 30 && ctx.Err() == nil; tries++ {
+	deadline := time.Now().Add(RequestTimeout)
+	for errors.Is(err, kerr.CoordinatorNotAvailable) && time.Now().Before(deadline) && ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):
