@@ -404,7 +404,8 @@ func (j *checker) leads(m *mirror, p *partitionState, role *core.Role, hw int64)
 			!slices.Contains(before.ISR, id) {
 			continue
 		}
-		if end < hw {
+		// After a loss, a leader may continue at the end of the remote log, and so have no local record below hw.
+		if end < hw && (j.w.lossless || !j.w.tiers(p) || m.start < hw) {
 			return fmt.Errorf("P6: high watermark %d, and the log of broker %d, in sync by %v, ends at %d", hw, id,
 				p.isr, end)
 		}

@@ -96,6 +96,9 @@ func readCommitted(h *host, p *partitionState) (all []visible, err error) {
 		pending, aborting := res.Partitions[0].AbortedTxns, map[int64]bool{}
 		err = errors.Join(err, res.Partitions[0].Err)
 		res.Release()
+		if err == nil && len(raw) == 0 && firstBatchFrom(one, offset) >= pos.LastStable {
+			break // compaction has removed all records before an open transaction
+		}
 		if idle++; idle > 30 {
 			return nil, fmt.Errorf("offset %d cannot be read: %v", offset, err)
 		} else if err != nil {
@@ -120,6 +123,15 @@ func readCommitted(h *host, p *partitionState) (all []visible, err error) {
 		}
 	}
 	return all, nil
+}
+
+// firstBatchFrom returns the base offset of the first local batch that reaches offset, or -1.
+func firstBatchFrom(one *replica.Partition, offset int64) int64 {
+	raw, err := one.ReadLog(offset, nil)
+	if err != nil || len(raw) < batchHeader {
+		return -1
+	}
+	return int64(binary.BigEndian.Uint64(raw))
 }
 
 // latestByKey returns the records that a reader of a compacted topic ends up with.
