@@ -5,11 +5,13 @@ import (
 	"sync"
 )
 
-// Buffers are pooled in power-of-two size classes from 1 KiB to 2 MiB, which covers a Produce request at the default
-// max.message.bytes. Larger buffers are not pooled, since that would retain memory outside the request budget.
+// Buffers are pooled in power-of-two size classes from 1 KiB to 16 MiB, which covers a Produce request with full batches
+// for many partitions, and a follower's Fetch response at the default replica.fetch.response.max.bytes. Allocating those
+// took a third of the broker's CPU time. Larger buffers are not pooled, since a pool retains memory outside the request
+// budget until the second garbage collection after its last use.
 const (
 	minPooledBits = 10
-	maxPooledBits = 21
+	maxPooledBits = 24
 	maxPooled     = 1 << maxPooledBits
 )
 
