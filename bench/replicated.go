@@ -126,7 +126,8 @@ func (b *bench) warmTrios(
 		return nil, err
 	}
 	for _, c := range b.clusters {
-		if err := warmUp(c.kind, func(round int) (map[string]float64, error) { return once(c, round) }); err != nil {
+		measure := func(round int) (map[string]float64, error) { return once(c, round) }
+		if err := warmUp(c.kind, clusterWarmUpRounds, measure); err != nil {
 			return nil, err
 		}
 	}

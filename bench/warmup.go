@@ -17,13 +17,16 @@ const (
 	warmUpWindow = 5
 	// maxWarmUpRounds bounds the warm-up. A row that reaches it fails instead of reporting a cold JVM.
 	maxWarmUpRounds = 80
+	// clusterWarmUpRounds is the least number of rounds for three nodes. Their compilers compete for the cores, so
+	// plateaus last longer than the window.
+	clusterWarmUpRounds = 25
 )
 
 // warmUp repeats a measurement until Kafka's cost has stopped falling. The cost is CPU per GB or, in rows that do not
-// measure CPU, the median latency. Stele has no JIT compiler and gets one round.
-func warmUp(name string, measure func(round int) (map[string]float64, error)) error {
+// measure CPU, the median latency. Kafka gets at least minRounds. Stele has no JIT compiler and gets one round.
+func warmUp(name string, minRounds int, measure func(round int) (map[string]float64, error)) error {
 	var costs []float64
-	for !steady(costs) {
+	for len(costs) < minRounds || !steady(costs) {
 		if len(costs) == maxWarmUpRounds {
 			return fmt.Errorf("%s is still getting faster after %d warm-up rounds: %.3g", name, len(costs), costs)
 		}

@@ -112,9 +112,10 @@ func CheckRemovals(ctx context.Context, client *kgo.Client, target ConfigTarget,
 	return nil
 }
 
-// awaitConfigs waits up to a second until a broker reports the changes, so that the caller can read its own write.
+// awaitConfigs waits up to QueryTimeout until a broker reports the changes, so that the caller can read its own
+// write.
 func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
 	for {
 		entries, err := DescribeConfigs(ctx, client, target)
