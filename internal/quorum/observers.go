@@ -198,7 +198,10 @@ func (o *observers) read(
 	end := max(status.HighWatermark, view.LogStartOffset)
 	response.HighWatermark, response.LogStartOffset = status.HighWatermark, view.LogStartOffset
 	response.LastStableOffset = status.HighWatermark
-	if status.HighWatermark < 0 {
+	// The log start offset moves before the status lists the snapshot there. An older snapshot would be fatal to an
+	// observer that has applied more, so wait for the next status.
+	n := len(status.snapshots)
+	if status.HighWatermark < 0 || n > 0 && status.snapshots[n-1].EndOffset < view.LogStartOffset {
 		return false, nil
 	}
 	shape := logShape{logStart: view.LogStartOffset, end: end, epochs: view.Epochs, snapshots: status.snapshots}

@@ -140,6 +140,28 @@ func TestM035_fetch_from_zero(t *testing.T) {
 	}
 }
 
+// A fetch can see the status from before a snapshot and the log from after the retention that follows it.
+func TestAnObserverIsNotSentASnapshotBelowTheLogStart(t *testing.T) {
+	t.Parallel()
+	fs := vfs.NewMem()
+	formatHost(t, fs)
+	h := startHost(t, fs, Config{Snapshots: SnapshotRules{BytesBetween: 1, RetentionBytes: 1}})
+	defer closeHost(t, h)
+	waitFor(t, h, func(s *Status) bool { return len(s.snapshots) > 0 })
+	stale := h.Status()
+	old := stale.snapshots[len(stale.snapshots)-1]
+	if _, err := setConfig(t, h, "a", "1"); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, h, func(s *Status) bool { return s.snapshots[0].EndOffset > old.EndOffset })
+	at := fetchPoint{Offset: old.EndOffset, Epoch: old.Epoch}
+	p := kmsg.NewFetchResponseTopicPartition()
+	done, err := h.core.observers.read(fetchRequest(17, 1, at.Offset, at.Epoch), at, stale, &p)
+	if done || err != nil || p.LogStartOffset <= old.EndOffset {
+		t.Errorf("done %t, error %v, snapshot %+v, log start offset %d", done, err, p.SnapshotID, p.LogStartOffset)
+	}
+}
+
 // M-036: the table of a leader's responses, on epochs {1:0, 2:50, 4:95}, oldest snapshot (60, 2), end offset 100.
 func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 	t.Parallel()
