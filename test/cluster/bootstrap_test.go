@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
+// Not parallel: until it calls exec, a forked process keeps open the listeners of the nodes that other tests restart.
 func TestSoleVoterStartsWithAWrongBootstrapAddress(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	for _, bootstrap := range []string{"", "127.0.0.1:1"} { // the first start formats the directory
 		var node harness.Node

@@ -6,6 +6,8 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"syscall"
+	"time"
 )
 
 // FreePort returns portCount ports from firstPort on. The same number of ports after them serve as locks.
@@ -41,13 +43,22 @@ func reservePort(port int) (lock net.Listener, err error) {
 	if lock, err = listen(port + portCount); err != nil {
 		return nil, err
 	}
-	probe, err := listen(port)
-	if err != nil {
-		return nil, errors.Join(err, lock.Close())
+	if inUse(port) {
+		return nil, errors.Join(syscall.EADDRINUSE, lock.Close())
 	}
-	return lock, probe.Close()
+	return lock, nil
 }
 
-func listen(port int) (net.Listener, error) {
-	return net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
+// inUse reports whether something listens on a port. It must not listen itself to find out: a child process that is
+// forked meanwhile keeps the socket open until it calls exec, and the port's owner then cannot bind it.
+func inUse(port int) bool {
+	nc, err := net.DialTimeout("tcp", loopback(port), time.Second)
+	if err == nil {
+		nc.Close()
+	}
+	return !errors.Is(err, syscall.ECONNREFUSED)
 }
+
+func listen(port int) (net.Listener, error) { return net.Listen("tcp", loopback(port)) }
+
+func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }

@@ -1,7 +1,10 @@
 package reference
 
 import (
+	"context"
+	"os/exec"
 	"runtime"
+	"sync"
 	"testing"
 )
 
@@ -20,4 +23,44 @@ func TestAFreePortStaysReservedWhileNothingListensOnIt(t *testing.T) {
 		t.Fatalf("the owner cannot use the port: %v", err)
 	}
 	l.Close()
+}
+
+func TestAFreePortIsUsableWhileTheProcessStartsOthers(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var starters sync.WaitGroup
+	defer starters.Wait()
+	defer cancel()
+	for range 4 {
+		starters.Go(func() {
+			for ctx.Err() == nil {
+				_ = exec.Command("true").Run()
+			}
+		})
+	}
+	for range 200 {
+		port, err := FreePort()
+		if err != nil {
+			t.Fatal(err)
+		}
+		l, err := listen(port)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.Close()
+	}
+}
+
+func TestAPortWithAListenerIsInUse(t *testing.T) {
+	port, err := FreePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := listen(port)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if !inUse(port) {
+		t.Errorf("port %d looks unused", port)
+	}
 }
