@@ -403,6 +403,9 @@ func TestStreamsGroupRecoversFromPartialWrites(t *testing.T) {
 			t.Errorf("record %d alone is not kept", n)
 		}
 		_, member := whole.log[n-1].rec.(*MemberRecord[StreamsMemberValue])
+		if listed := len(s.s.ListGroups(s.now, nil, nil)) > 0; listed && n > 1 && !member {
+			t.Errorf("record %d alone is listed as a group", n)
+		}
 		if s.run("beat a epoch=2"); member && !errors.Is(s.reply.Err, ErrFencedMemberEpoch) {
 			t.Errorf("a member without a topology: %v", s.reply.Err)
 		}
