@@ -146,7 +146,7 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		}
 		r.respond(r.handle(name), r.s.FetchCommitted(req))
 	default:
-		return false
+		return r.stepShare(st, group, name)
 	}
 	return true
 }

@@ -13,7 +13,7 @@ import (
 
 // checkHeld panics if the shard's memory accounting differs from a recount. It runs after every step.
 func (r *rig) checkHeld() {
-	want := int64(0)
+	want := r.ballast + r.shareBytes()
 	for _, g := range r.s.soft.groups {
 		want += g.bytes()
 		for _, p := range g.pending {

@@ -12,7 +12,7 @@ func TestG045_length_of_metadata(t *testing.T) {
 		text string
 		want int
 	}{
-		{"", 0}, {"abc", 3}, {"é", 1}, {"日本", 2}, {"\U0001d11e", 2}, {"a\U0001f600b", 4},
+		{"", 0}, {"abc", 3}, {"é", 1}, {"日本", 2}, {"\uffff", 1}, {"\U0001d11e", 2}, {"a\U0001f600b", 4},
 		{strings.Repeat("\U0001d11e", 2048), 4096},
 	} {
 		if got := utf16Len(c.text); got != c.want {

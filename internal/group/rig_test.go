@@ -30,6 +30,7 @@ type rig struct {
 	waiting    []rigWrite
 	names      map[ReplyTo]string
 	uuids      int
+	ballast    int64 // bytes of Config.Memory that the shard does not hold
 	out        strings.Builder
 	onResponse func(name string, response Response) // called for each response; may be nil
 	image      *metadata.Image
@@ -102,8 +103,13 @@ func (r *rig) apply(fx Effects) {
 		if err != nil {
 			panic(err)
 		}
-		if rec, err = DecodeRecord(key, value); err != nil {
+		decoded, err := DecodeRecord(key, value)
+		if err != nil {
 			panic(err)
+		}
+		// Decoding makes the nil lists of a ShareStateValue empty, which writeState treats as a change.
+		if _, isShareState := rec.(*GroupRecord[ShareStateValue]); !isShareState {
+			rec = decoded
 		}
 		producerID := int64(-1)
 		if fx.HasProducer {
@@ -215,6 +221,9 @@ func describeRecord(rec rigRecord) string {
 	if rec.end {
 		return fmt.Sprintf("end transaction producer=%d commit=%t", rec.producerID, rec.commit)
 	}
+	if text := describeShareRecord(rec.rec); text != "" {
+		return text
+	}
 	txn := ""
 	if rec.producerID >= 0 {
 		txn = fmt.Sprintf(" producer=%d", rec.producerID)
@@ -315,7 +324,14 @@ func describeResponse(response Response) string {
 		return s
 	case *ConsumerHeartbeatReply:
 		return describeConsumerReply(r)
+	case *ShareHeartbeatReply:
+		return describeShareReply(r)
+	case *ShareReply:
+		return errWord(r.Err) + shareWorkWords("work", r.ShareWork)
 	case *DeleteReply:
+		if len(r.ShareState.Partitions) > 0 {
+			return fmt.Sprintf("delete %s", r.Group) + shareWorkWords("state", r.ShareState)
+		}
 		return fmt.Sprintf("delete %s %s", r.Group, errWord(r.Err))
 	}
 	return "?"

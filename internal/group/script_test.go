@@ -10,6 +10,8 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/shard"
 )
 
 // runScript runs a script from testdata: each line of input is a step, and the output shows the records
@@ -27,8 +29,9 @@ import (
 //	describe; list [states= types=]
 //	events                                  print events instead of records from now on
 //	stats                                   print the gauges and the number of timers, including that of retention
+//	free bytes=N                            set the memory limit to N bytes above the current use
 //	hold, release, fail ERROR               hold or advance the high watermark, or revert to it
-//	topics, hb, resolve, ...                 of consumer groups, see stepConsumer
+//	topics, hb, resolve, ...                 of consumer and share groups, see stepConsumer and stepShare
 //	resign, load                            lose and regain partition leadership
 func runScript(t *testing.T, name string) {
 	t.Helper()
@@ -119,6 +122,7 @@ func (r *rig) step(st step) (*rig, error) {
 			MaxSize: int(st.int("max", 0)), InitialRebalanceDelay: ms("delay"),
 			OffsetsRetention: ms("retention"), RetentionCheckInterval: ms("check"),
 			ConsumerMaxSize: int(st.int("consumers", 0)), ConsumerSettings: consumerConfig(st),
+			ShareMaxSize: int(st.int("shares", 0)), ShareSettings: consumerConfig(st),
 			NoUpgrade:   st.str("migrate", "") == "downgrade" || st.str("migrate", "") == "disabled",
 			NoDowngrade: st.str("migrate", "") == "upgrade" || st.str("migrate", "") == "disabled",
 		}), nil
@@ -239,6 +243,12 @@ func (r *rig) step(st step) (*rig, error) {
 		r.events = true
 	case "stats":
 		r.printf("%+v timers=%d", r.s.Stats(), r.s.soft.timers.Len())
+	case "free":
+		if r.ballast == 0 { // large enough that a client's share of the reserve is not the limit
+			r.ballast = 1 << 30
+			(&shard.Account{Memory: r.config.Memory}).Add(r.ballast)
+		}
+		r.config.Memory.Max = r.config.Memory.Bytes() + st.int("bytes", 0)
 	case "hold":
 		r.hold = true
 	case "release":

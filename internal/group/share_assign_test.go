@@ -2,8 +2,10 @@ package group
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"pgregory.net/rapid"
 )
 
@@ -39,4 +41,40 @@ func TestShareAssignmentIsCompleteBalancedAndSticky(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestShareAssignmentExamples(t *testing.T) {
+	t.Parallel()
+	partitions := func(text string) []TopicPartitions {
+		return convert(requestTopics(text), func(t kmsg.ConsumerGroupHeartbeatRequestTopic) TopicPartitions {
+			return TopicPartitions{TopicID: t.TopicID, Partitions: t.Partitions}
+		})
+	}
+	for _, c := range []struct {
+		name, topics  string
+		members, want string // a member is its one-letter topics and its previous assignment
+	}{
+		{"round robin", "T:0,1,2", "T=- T=-", "T:0,2 T:1"},
+		{"no sharing if there are enough partitions", "T:0,1", "T=- T=-", "T:0 T:1"},
+		{"all partitions are shared equally", "T:0,1", "T=- T=- T=-", "T:0,1 T:0 T:1"},
+		{"a balanced assignment is kept", "T:0,1,2", "T=T:2 T=T:0,1", "T:2 T:0,1"},
+		{"only the surplus moves", "T:0,1,2,3", "T=T:2,3 T=T:0,1 T=-", "T:2,3 T:0 T:1"},
+		{"sharing ends when members leave", "T:0,1", "T=T:1 T=T:1", "T:1 T:0"},
+		{"topics with the same subscribers are pooled", "T:0;U:0", "TU=- TU=-", "T:0 U:0"},
+		{"a topic without subscribers is skipped", "T:0;U:0", "U=T:0 V=-", "U:0 -"},
+		{"ties go to the member with less of other topics", "T:0;U:0,1,2", "TU=- U=-", "T:0;U:1 U:0,2"},
+		{"ties in a pool do not override its balance", "T:0,1,2;U:0,1", "TU=- U=-", "T:0,1,2;U:1 U:0"},
+	} {
+		var members []assignee
+		for member := range strings.FieldsSeq(c.members) {
+			names, previous, _ := strings.Cut(member, "=")
+			members = append(members, assignee{
+				topics: convert(strings.Split(names, ""), idOf), previous: partitions(previous),
+			})
+		}
+		got := strings.Join(convert(assignShares(members, partitions(c.topics)), partitionWords), " ")
+		if got != c.want {
+			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+		}
+	}
 }

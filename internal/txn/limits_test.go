@@ -177,3 +177,67 @@ func TestUnsortedPartitionsLoad(t *testing.T) {
 	r.load()
 	r.want("verified", r.verify("a", 1, 0, "t0", "t1", "u0"), "0 0 0")
 }
+
+// InitProducerID with a producer id that the transactional id has never had is fenced and leaves the transaction open.
+// For an unknown transactional id, it starts a new producer.
+func TestInitWithAForeignProducerID(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	r.want("unknown id", r.init("a", 77, 5), "(4000,0)")
+	r.want("add", r.add("a", 4000, 0, Version2, "t0"), "0")
+	r.want("known id", r.init("a", 77, 0), "90")
+	r.want("record", r.newest(), "Ongoing (4000,0) t0")
+}
+
+// A completion that is retried later does not delay others, and is not written early with them.
+func TestFailedCompletionWaitsForItsRetry(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	prepared := Metadata{ProducerID: 1, State: PrepareCommit, Partitions: []kafka.TopicPartition{tp("t0")}}
+	r.put("a", prepared)
+	r.fail = shard.ErrCoordinatorNotAvailable
+	r.mark()
+	r.put("b", prepared)
+	r.mark()
+	r.want("before the retry", fmt.Sprint(r.s.Stats().IDs), "map[CompleteCommit:1 PrepareCommit:1]")
+	r.at(retryPause)
+	r.want("after the retry", fmt.Sprint(r.s.Stats().IDs), "map[CompleteCommit:2]")
+}
+
+// The retry of a completion that timed out but was committed does not complete the id's next transaction, which needs
+// its own markers.
+func TestStaleCompletionRetryIsDropped(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version1)
+	prepared := Metadata{ProducerID: 1, State: PrepareCommit, Partitions: []kafka.TopicPartition{tp("t0")}}
+	r.put("a", prepared)
+	r.held = true
+	r.mark()
+	r.apply(r.s.Finish(r.now, r.writes[0].id, shard.ErrCoordinatorNotAvailable))
+	r.commit()
+	r.put("a", prepared)
+	r.now = r.now.Add(retryPause)
+	r.mark() // the retry and the new completion are due together
+	r.want("records", fmt.Sprint(len(r.log), " ", r.newest()), "4 CompleteCommit (1,0)")
+}
+
+func TestListIsSortedByID(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, Version2)
+	for _, id := range strings.Split("hcfadgbe", "") {
+		r.init(id, -1, -1)
+	}
+	got := ""
+	for _, listed := range r.s.List(r.now, Filter{Duration: -1}) {
+		got += listed.ID
+	}
+	r.want("order", got, "abcdefgh")
+}
+
+func TestControlBatchAdvancesTheEndOffset(t *testing.T) {
+	t.Parallel()
+	s := NewShard(Config{})
+	if s.ReplayEndTxn(7, 1, true); s.EndOffset() != 8 {
+		t.Errorf("end offset %d, want 8", s.EndOffset())
+	}
+}
