@@ -111,7 +111,7 @@ func (p *classic) onStaleMember(g *group, code int16) {
 	id := g.id
 	p.generation = -1
 	if g.onFenced(codeError(code)); code == codeIllegalGeneration {
-		g.id = id
+		g.id, g.gone = id, false
 	}
 }
 

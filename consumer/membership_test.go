@@ -543,6 +543,16 @@ func TestSubscribeAndAssignExcludeEachOther(t *testing.T) {
 	})
 }
 
+func TestCloseAfterAnIllegalGenerationLeavesTheGroup(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		v.joinAndRead(cooperative)
+		v.fail(kmsg.Heartbeat, codeIllegalGeneration)
+		v.idle(4 * time.Second)
+		v.ok(v.Close(context.Background()))
+		v.wantHistory("lost [t-0 t-1]; leave m1")
+	})
+}
+
 func TestCloseBeforeTheJoinCompletesSendsNoLeave(t *testing.T) {
 	for api, protocol := range map[kmsg.Key]func(*Options){
 		kmsg.JoinGroup: eager, kmsg.ConsumerGroupHeartbeat: serverSide,
