@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -93,12 +93,12 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 	if detail.Err != nil {
 		return Topic{}, WrapError(what, detail.Err)
 	}
-	configs, err := adm.DescribeTopicConfigs(ctx, topic)
+	configs, err := describeOnBootstrap(ctx, client, kmsg.ConfigResourceTypeTopic, topic)
 	if err != nil {
 		return Topic{}, WrapError(what, err)
 	}
-	starts, ends, err := offsetsOf(ctx, adm, topic)
-	if err != nil {
+	starts, ends := offsetsOf(ctx, client, detail)
+	if err := ctx.Err(); err != nil {
 		return Topic{}, WrapError(what, err)
 	}
 	view := Topic{Topic: topic, TopicID: TopicIDText(detail.ID), Internal: detail.IsInternal, Configs: []Config{}}
@@ -121,16 +121,17 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 	view.MinISR, _ = strconv.Atoi(effective["min.insync.replicas"])
 	recovery := recoveryStatus(ctx, client, detail)
 	for _, p := range detail.Partitions.Sorted() {
+		at := kafka.TopicPartition{Topic: topic, Partition: p.Partition}
 		partition := Partition{
 			Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
-			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1,
+			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas),
 			ELR: []int32{}, LastKnownELR: []int32{},
-			HighWatermark: -1, Tier: tiered[kafka.TopicPartition{Topic: topic, Partition: p.Partition}],
+			LogStartOffset: starts.Of(at), HighWatermark: ends.Of(at), Tier: tiered[at],
 		}
 		if p.Leader < 0 {
 			partition.Recovery = recovery[p.Partition]
 		}
-		_, responded := ends.Lookup(topic, p.Partition)
+		_, responded := ends[at]
 		switch {
 		case p.Err != nil:
 			partition.Error = p.Err.Error()
@@ -141,12 +142,6 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 		}
 		if partition.Error == "" && partition.Tier != nil {
 			partition.Error = partition.Tier.Error
-		}
-		if start, ok := starts.Lookup(topic, p.Partition); ok && start.Err == nil {
-			partition.LogStartOffset = start.Offset
-		}
-		if end, ok := ends.Lookup(topic, p.Partition); ok && end.Err == nil {
-			partition.HighWatermark = end.Offset
 		}
 		if partition.LogStartOffset < 0 || partition.HighWatermark < 0 {
 			view.Missing = append(view.Missing, offsetsMissing(topic))
@@ -200,22 +195,55 @@ func recoveryStatus(ctx context.Context, client *kgo.Client, topic kadm.TopicDet
 	return merged
 }
 
-// offsetsOf returns a topic's log start offsets and high watermarks, omitting partitions whose leader is unavailable.
-func offsetsOf(ctx context.Context, adm *kadm.Client, topic string) (starts, ends kadm.ListedOffsets, err error) {
-	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
-	defer cancel()
+// offsetsOf returns a topic's log start offsets and high watermarks. It omits the partitions whose leader does not
+// respond, and has -1 for those that it rejects. It queries only the leaders: another broker may be hung.
+func offsetsOf(ctx context.Context, client *kgo.Client, topic kadm.TopicDetail) (starts, ends PartitionNumbers) {
+	var partitions []PartitionState
+	for _, p := range topic.Partitions {
+		partitions = append(partitions, PartitionState{
+			TopicPartition: kafka.TopicPartition{Topic: topic.Topic, Partition: p.Partition}, Leader: p.Leader,
+		})
+	}
+	at := func(timestamp int64) PartitionNumbers {
+		offsets, _ := queryEachLeader(ctx, "list offsets", partitions,
+			func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
+				return settledOffsetsOn(ctx, client.Broker(int(leader)), topics, timestamp), nil
+			})
+		return offsets
+	}
 	var both sync.WaitGroup
-	var ofStarts, ofEnds error
-	both.Go(func() { starts, ofStarts = ListOffsets(limited, adm.ListStartOffsets, topic) })
-	both.Go(func() { ends, ofEnds = ListOffsets(limited, adm.ListEndOffsets, topic) })
+	both.Go(func() { starts = at(AtLogStart) })
+	both.Go(func() { ends = at(AtHighWatermark) })
 	both.Wait()
-	for _, err := range []error{ofStarts, ofEnds} {
-		var authorization *kadm.AuthError
-		if errors.As(err, &authorization) || ctx.Err() != nil {
-			return nil, nil, err
+	return starts, ends
+}
+
+// settledOffsetsOn retries retriable errors until ctx ends, since a new leader needs time to load a partition and to
+// learn its high watermark (KIP-207). The result is as for offsetsOf.
+func settledOffsetsOn(
+	ctx context.Context, broker *kgo.Broker, topics map[string][]int32, timestamp int64,
+) PartitionNumbers {
+	offsets := PartitionNumbers{}
+	for {
+		found, err := listOffsetsOn(ctx, broker, topics, timestamp, -1)
+		if found == nil {
+			return offsets
+		}
+		for topic, ids := range topics {
+			for _, id := range ids {
+				at := kafka.TopicPartition{Topic: topic, Partition: id}
+				offsets[at] = found.Of(at)
+			}
+		}
+		if !kerr.IsRetriable(err) {
+			return offsets
+		}
+		select {
+		case <-ctx.Done():
+			return offsets
+		case <-time.After(50 * time.Millisecond):
 		}
 	}
-	return starts, ends, nil
 }
 
 // durability describes the guarantee of acks=all under a topic's settings.
