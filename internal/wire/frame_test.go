@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"testing"
 	"testing/iotest"
+	"weak"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"pgregory.net/rapid"
@@ -135,5 +136,14 @@ func TestPoolTakesOnlyItsOwnSizes(t *testing.T) {
 		if b := NewBuffer(4 << 10); cap(b.B) < 4<<10 {
 			t.Fatalf("capacity for %d bytes, not for %d", cap(b.B), 4<<10)
 		}
+	}
+}
+
+func TestAnUnusedLargeBufferIsReclaimedByOneCollection(t *testing.T) {
+	b := NewBuffer(maxRetained + 1)
+	memory := weak.Make(&b.B[:1][0])
+	b.Release()
+	if runtime.GC(); memory.Value() != nil {
+		t.Error("the pool keeps the buffer alive")
 	}
 }

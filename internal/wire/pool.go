@@ -3,19 +3,23 @@ package wire
 import (
 	"math/bits"
 	"sync"
+	"weak"
 )
 
 // Buffers are pooled in power-of-two size classes from 1 KiB to 16 MiB, which covers a Produce request with full batches
 // for many partitions, and a follower's Fetch response at the default replica.fetch.response.max.bytes. Allocating those
-// took a third of the broker's CPU time. Larger buffers are not pooled, since a pool retains memory outside the request
-// budget until the second garbage collection after its last use.
+// took a third of the broker's CPU time.
+//
+// The content of a sync.Pool survives one garbage collection and counts as live, outside the request budget. Buffers
+// above maxRetained are therefore pooled as weak pointers, so that the next collection reclaims the unused ones.
 const (
 	minPooledBits = 10
 	maxPooledBits = 24
 	maxPooled     = 1 << maxPooledBits
+	maxRetained   = 2 << 20
 )
 
-var pools [maxPooledBits - minPooledBits + 1]sync.Pool
+var pools [maxPooledBits - minPooledBits + 1]sync.Pool // of *Buffer or weak.Pointer[Buffer]
 
 // Buffer is a pooled byte slice with a single owner, who releases it at most once.
 type Buffer struct {
@@ -28,9 +32,15 @@ func NewBuffer(n int) *Buffer {
 		return &Buffer{B: make([]byte, 0, n)}
 	}
 	class := sizeClass(n)
-	if b, ok := pools[class].Get().(*Buffer); ok {
-		b.B = b.B[:0]
-		return b
+	for pooled := pools[class].Get(); pooled != nil; pooled = pools[class].Get() {
+		b, retained := pooled.(*Buffer)
+		if !retained {
+			b = pooled.(weak.Pointer[Buffer]).Value()
+		}
+		if b != nil {
+			b.B = b.B[:0]
+			return b
+		}
 	}
 	return &Buffer{B: make([]byte, 0, 1<<(class+minPooledBits))}
 }
@@ -43,7 +53,11 @@ func (b *Buffer) Release() {
 		b.B = nil
 		return
 	}
-	pools[sizeClass(c)].Put(b)
+	if c > maxRetained {
+		pools[sizeClass(c)].Put(weak.Make(b))
+	} else {
+		pools[sizeClass(c)].Put(b)
+	}
 }
 
 // BufferSize returns the capacity that NewBuffer(n) allocates.
