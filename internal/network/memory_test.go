@@ -19,8 +19,7 @@ import (
 // Under 200 connections with large, incomplete or highly amplifying requests, memory stays within 128 MB above idle and
 // another client is served throughout.
 func TestMemoryStaysWithinItsBudget(t *testing.T) {
-	// Not parallel, because it measures the whole process. A real node also sets a memory limit.
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(heapInUse() + 110<<20))
+	// Not parallel, because it measures the whole process.
 	var served atomic.Int32
 	_, addr := start(t, Options{Handlers: []Handler{
 		metadataHandler(okMetadata),
@@ -50,6 +49,8 @@ func TestMemoryStaysWithinItsBudget(t *testing.T) {
 	runtime.GC()
 	debug.FreeOSMemory()
 	idle := heapInUse()
+	// A real node also sets a memory limit. Garbage of earlier tests must not raise it.
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(idle + 110<<20))
 	var most uint64
 	stop := make(chan struct{})
 	var watching sync.WaitGroup
