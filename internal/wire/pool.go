@@ -54,7 +54,7 @@ func (b *Buffer) Release() {
 		return
 	}
 	if c > maxRetained {
-		pools[sizeClass(c)].Put(weak.Make(b))
+		pools[sizeClass(c)].Put(weak.Make(b)) //nolint:staticcheck // boxing is negligible beside such a buffer
 	} else {
 		pools[sizeClass(c)].Put(b)
 	}
