@@ -222,7 +222,11 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 	}
 	leader, clean = b.chooseByLogs()
 	if leader != metadata.NoLeader && clean {
-		b.isr, b.targetELR, b.recovery = []int32{leader}, nil, metadata.Recovered
+		// Eligible replicas stay so until the high watermark can pass them, in case this leader loses its disk.
+		b.isr, b.targetELR, b.recovery = []int32{leader}, without(b.targetELR, leader), metadata.Recovered
+		if b.hasMinISR() {
+			b.targetELR = nil
+		}
 	}
 	return leader, clean
 }

@@ -316,3 +316,19 @@ func TestReportsAreDroppedAfterTheElection(t *testing.T) {
 		t.Errorf("%+v", logs)
 	}
 }
+
+func TestAnEligibleReplicaStaysEligibleAfterARecoveryElection(t *testing.T) {
+	t.Parallel()
+	for minISR, want := range map[string]string{"2": "[2]", "1": "[]"} {
+		k := &outage{newCluster(t, "min.insync.replicas="+minISR), 1}
+		k.start(1, 2)
+		k.topic("t", []int32{1, 2})
+		k.refuse(2)
+		k.restart(1)
+		k.now = k.now.Add(LostConnectionDelay)
+		k.tick()
+		k.c.ReportLogs(2, k.broker(2).Epoch, k.current(held(0, 8)))
+		k.report(1, held(0, 9))
+		k.want("leader and ELR", []any{k.partition("t", 0).Leader, k.partition("t", 0).ELR}, "[1 "+want+"]")
+	}
+}

@@ -509,3 +509,26 @@ func TestCreatingPartitionsLogsOneLineAndNoLeaderChange(t *testing.T) {
 		t.Errorf("the line does not say %q", want)
 	}
 }
+
+// A follower whose records were all deleted is sent back to the leader's log start, unless it may be elected.
+func TestAnEligibleReplicaWithAnEmptyLogIsNotSentBack(t *testing.T) {
+	t.Parallel()
+	for _, eligible := range []bool{false, true} {
+		n := newNode(t)
+		n.register(1, 2)
+		n.create("t", 1, 1, 2)
+		n.produceAcks("t", 1, stamped(5, 0))
+		change := metadata.NewPartitionChange(topicID("t"), 0)
+		if change.ISR = []int32{1}; eligible {
+			change.EligibleLeaderReplicas = []int32{2}
+		}
+		n.replay(change)
+		req := consume(5, -1, 0)
+		req.ReplicaID, req.Partitions[0].LogStartOffset = 2, 5
+		res := n.m.Fetch(t.Context(), req)
+		if got := res.Partitions[0]; got.Err != nil || got.HasDiverging == eligible {
+			t.Errorf("eligible %v: diverging %v, error %v", eligible, got.HasDiverging, got.Err)
+		}
+		res.Release()
+	}
+}

@@ -146,10 +146,13 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 }
 
 // unverifiable reports whether an out-of-sync follower has an empty log that starts after this one, and no leader epoch
-// to compare. An unclean election may have rewritten the offsets that it has deleted, so it must fetch them again.
+// to compare. An unclean election may have rewritten the offsets that it has deleted, so it must fetch them again. That
+// cannot have happened to an eligible leader replica, which must not be sent back: it could be elected while its log
+// ends below committed offsets.
 func (r *Role) unverifiable(q FetchQuery, pos Positions) bool {
 	return q.FromFollower() && q.LastFetchedEpoch < 0 && q.LogStart == q.FetchOffset &&
-		q.FetchOffset > pos.LocalLogStart && !slices.Contains(r.ISR, q.ReplicaID)
+		q.FetchOffset > pos.LocalLogStart && !slices.Contains(r.ISR, q.ReplicaID) &&
+		!slices.Contains(r.ELR, q.ReplicaID)
 }
 
 func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error {

@@ -47,7 +47,8 @@ type LeaderAndISR struct {
 	PartitionEpoch int32
 	Replicas       []int32
 	ISR            []int32
-	Recovering     bool // leader recovery state after an unclean election (KIP-704)
+	ELR            []int32 // eligible leader replicas (KIP-966)
+	Recovering     bool    // leader recovery state after an unclean election (KIP-704)
 }
 
 // Role is the part of a partition's state that its readers need. A Role is immutable: each change makes a

@@ -37,14 +37,15 @@ type known struct {
 
 // mirror is the checker's copy of a replica's log.
 type mirror struct {
-	open    map[int64][]entry // records of open transactions, by producer
-	l       *process
-	p       *replica.Partition
-	start   int64 // the log start seen last
-	startIn int32 // a leader epoch in or after which it was set
-	seenIn  int32 // leader epoch at the last check
-	entries []entry
-	role    int32 // last epoch in which it was checked as leader
+	open      map[int64][]entry // records of open transactions, by producer
+	l         *process
+	p         *replica.Partition
+	start     int64 // the log start seen last
+	startIn   int32 // a leader epoch in or after which it was set
+	seenIn    int32 // leader epoch at the last check
+	outOfSync bool  // it was outside the ISR at the last check
+	entries   []entry
+	role      int32 // last epoch in which it was checked as leader
 }
 
 type mirrorKey struct {
@@ -200,9 +201,11 @@ func (j *checker) read(
 	}
 	start := m.start
 	m.start = pos.LogStart
-	if whole {
+	// A replica outside the ISR can be emptied, return to a new leader's log start offset and catch up between two checks.
+	if whole || m.outOfSync && pos.LogStart < start {
 		m.entries = m.entries[:0]
 	}
+	m.outOfSync = !slices.Contains(p.isr, int32(l.h.id))
 	// Keep the mirrored records unless the log was truncated, which changes the epoch at the last mirrored offset.
 	had := len(m.entries)
 	for n := len(m.entries); n > 0; n-- {
