@@ -30,7 +30,7 @@ var logDefs = []Def{
 	{Name: "log.initial.task.delay.ms", Type: Long, Default: new("30000"), Check: atLeast(0), Internal: true, Doc: "Delay after startup before periodic log tasks first run."},
 	{Name: "log.local.retention.bytes", Type: Long, Default: new("-2"), Check: atLeast(-2), Scope: ClusterWide, Doc: "Default of the topic setting local.retention.bytes."},
 	{Name: "log.local.retention.ms", Type: Long, Default: new("-2"), Check: atLeast(-2), Scope: ClusterWide, Doc: "Default of the topic setting local.retention.ms."},
-	{Name: "log.max.open.files", Type: Int, Default: new("-1"), Check: atLeast(-1), Doc: "Stele only: maximum open segment files; others are reopened on demand. -1: a quarter of the file descriptor limit, at most 16384; 0: no limit. Values from 1 to 15 count as 16."},
+	{Name: "log.max.open.files", Type: Int, Default: new("-1"), Check: atLeast(-1), Doc: "Stele only: maximum open segment files; others are reopened on demand. -1: a quarter of the file descriptor limit, at most 262144; 0: no limit. Values from 1 to 15 count as 16."},
 	{Name: "log.message.timestamp.after.max.ms", Type: Long, Default: new("3600000"), Check: atLeast(0), Scope: ClusterWide, Doc: "Default of the topic setting message.timestamp.after.max.ms."},
 	{Name: "log.message.timestamp.before.max.ms", Type: Long, Default: new(maxLong), Check: atLeast(0), Scope: ClusterWide, Doc: "Default of the topic setting message.timestamp.before.max.ms."},
 	{Name: "log.message.timestamp.type", Type: String, Default: new("CreateTime"), Check: oneOf("CreateTime", "LogAppendTime"), Scope: ClusterWide, Doc: "Default of the topic setting message.timestamp.type."},

@@ -7,6 +7,7 @@ package epoch
 
 import (
 	"fmt"
+	"slices"
 	"sort"
 	"strings"
 )
@@ -58,6 +59,12 @@ func (c Cache) Earliest() (Entry, bool) {
 		return Entry{}, false
 	}
 	return c.entries[0], true
+}
+
+// Extends reports whether c consists of the entries of earlier, followed by entries that start at or above offset.
+func (c Cache) Extends(earlier Cache, offset int64) bool {
+	n := len(earlier.entries)
+	return len(c.entries) > n && c.entries[n].StartOffset >= offset && slices.Equal(c.entries[:n], earlier.entries)
 }
 
 // Assign returns a cache in which epoch e starts at offset start, and whether it differs from c. Conflicting entries

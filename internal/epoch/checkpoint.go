@@ -3,6 +3,7 @@ package epoch
 import (
 	"bytes"
 	"fmt"
+	"path/filepath"
 	"strconv"
 
 	"github.com/stelelog/stele/internal/vfs"
@@ -89,7 +90,18 @@ func Read(fsys vfs.FS, path string) (Cache, error) {
 
 // Write atomically and durably replaces the checkpoint at path.
 func Write(fsys vfs.FS, path string, c Cache) error {
-	if err := vfs.WriteFileAtomic(fsys, path, Format(c)); err != nil {
+	if err := Replace(fsys, path, c); err != nil {
+		return err
+	}
+	return fsys.SyncDir(filepath.Dir(path))
+}
+
+// Create writes the checkpoint at path without syncing it. Power loss may leave it missing or incomplete.
+func Create(fsys vfs.FS, path string, c Cache) error { return vfs.ReplaceFile(fsys, path, Format(c)) }
+
+// Replace atomically replaces the checkpoint at path. Power loss may undo that until its directory is synced.
+func Replace(fsys vfs.FS, path string, c Cache) error {
+	if err := vfs.ReplaceFileSynced(fsys, path, Format(c)); err != nil {
 		return err
 	}
 	vfs.Failpoint("epoch-assigned")

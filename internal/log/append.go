@@ -418,7 +418,7 @@ func (l *Log) assignEpochs(batches []batchInfo) error {
 			l.epochs, l.epochsStale = next, true
 		}
 	}
-	if err := l.persistEpochs(); err != nil {
+	if err := l.persistNewEpochs(); err != nil {
 		l.epochs, l.epochsStale = before, true // the file may hold the old or the new epochs
 		return l.diskError("write "+epoch.CheckpointName, err)
 	}

@@ -179,7 +179,8 @@ func (d *Dirs) writeCheckpoint(
 	return nil
 }
 
-// dropFromCheckpoints removes the entries of tp left by a deleted topic with the same name.
+// dropFromCheckpoints removes the entries of tp left by a deleted topic with the same name. It removes those of the
+// topic's other deleted partitions too, so that creating it again does not rewrite the files for each one.
 func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 	ld.writeMu.Lock()
 	defer ld.writeMu.Unlock()
@@ -190,9 +191,13 @@ func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 			ld.mu.Unlock()
 			continue // common case; cloning would make bulk creation quadratic
 		}
-		next := maps.Clone(*c.content)
+		next, unopened := maps.Clone(*c.content), maps.Clone(ld.unopened)
 		ld.mu.Unlock()
-		delete(next, tp)
+		d.mu.Lock()
+		maps.DeleteFunc(next, func(other kafka.TopicPartition, _ int64) bool {
+			return other == tp || d.loaded && other.Topic == tp.Topic && d.logs[other] == nil && !unopened[other]
+		})
+		d.mu.Unlock()
 		if err := d.writeCheckpoint(ld, c.name, c.content, next); err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -214,6 +215,11 @@ func (d *Dirs) loadDir(
 				ld.mu.Unlock()
 				return tp, d.reportOpen(ld, err)
 			}
+		}
+		if names, err := fileNames(d.o.FS, path); err == nil && unreadable != nil && !slices.ContainsFunc(names,
+			func(name string) bool { return !strings.HasPrefix(name, PartitionMetadataName) }) &&
+			d.o.FS.RemoveAll(path) == nil {
+			return tp, nil // a crash interrupted its creation, and perhaps that of thousands more
 		}
 		return tp, d.stray(ld, tp, path, v.Reason)
 	}

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/stelelog/stele/internal/epoch"
 )
 
 // Flush syncs all appended data and advances the recovery point, without blocking appends. An error takes the directory
@@ -30,11 +32,14 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	v := l.View()
 	defer v.Release()
 	truncations, dir, changes := l.truncations, l.o.Dir, l.dirChanges
-	dirDirty := l.dirSynced < changes
+	dirDirty, epochsDirty := l.dirSynced < changes, l.epochsUnsynced
 	l.mu.Unlock()
 
 	target := upTo(v)
 	err := l.syncView(v, dir, dirDirty, target)
+	if err == nil && epochsDirty {
+		err = l.syncFile(filepath.Join(dir, epoch.CheckpointName))
+	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,6 +51,7 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	}
 	l.lastFlush = l.now()
 	l.dirSynced = max(l.dirSynced, changes)
+	l.epochsUnsynced = l.epochsUnsynced && (!epochsDirty || l.dirChanges != changes)
 	if l.truncations == truncations && target > l.recoveryPoint.Load() {
 		l.recoveryPoint.Store(target)
 	}
@@ -113,7 +119,12 @@ func (l *Log) flushLocked() error {
 	if err := l.syncView(v, l.o.Dir, l.dirSynced < l.dirChanges, l.leo); err != nil {
 		return l.offline("flush", err)
 	}
-	l.dirSynced = l.dirChanges
+	if l.epochsUnsynced {
+		if err := l.syncFile(l.path(epoch.CheckpointName)); err != nil {
+			return l.offline("flush", err)
+		}
+	}
+	l.dirSynced, l.epochsUnsynced = l.dirChanges, false
 	l.lastFlush = l.now()
 	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), l.leo))
 	l.heldFrom = -1

@@ -82,6 +82,8 @@ type handle struct {
 
 	used  atomic.Bool // CLOCK reference bit
 	dirty atomic.Bool // has unsynced writes
+	// syncing keeps the sync of an eviction apart from others: the kernel reports an error to only one of them.
+	syncing sync.RWMutex
 	// lost is the error of a sync that failed during eviction.
 	lost atomic.Pointer[error]
 }
@@ -147,37 +149,65 @@ func (hs *Handles) remove(h *handle) {
 	hs.closed.Add(1)
 }
 
-// evict closes idle files until the cache is below its limit. It prefers clean files: a dirty one must be synced first,
-// or a writeback error would go unnoticed. The caller holds hs.mu.
+// evict closes idle files until the cache is below its limit, or one turns out to be in use.
+// The caller holds hs.mu, which closeOne may release.
 func (hs *Handles) evict() {
-	for len(hs.open) >= hs.limit {
-		if !hs.closeOne(false) && !hs.closeOne(true) {
-			return
-		}
+	for len(hs.open) >= hs.limit && hs.closeOne() {
 	}
 }
 
-func (hs *Handles) closeOne(dirtyToo bool) bool {
-	for range 2 * len(hs.open) {
+// dirtyLookahead is the number of dirty files that the search for a clean one passes.
+const dirtyLookahead = 64
+
+// closeOne tries to close an idle file, and reports whether it did. A dirty file must be synced first, or a
+// writeback error would go unnoticed. The caller holds hs.mu, which is released for the sync.
+func (hs *Handles) closeOne() bool {
+	h := hs.victim()
+	if h == nil {
+		return false
+	}
+	if h.dirty.Swap(false) {
+		h.users.Store(1)
+		hs.mu.Unlock()
+		h.syncing.Lock()
+		if err := h.file.Sync(); err != nil {
+			h.lost.Store(&err)
+		}
+		h.syncing.Unlock()
+		hs.mu.Lock()
+		if h.users.Add(-1); !h.users.CompareAndSwap(0, notOpen) {
+			return false // in use again; its last user handles a concurrent Close
+		}
+		if (h.dirty.Load() || h.pinned) && !h.final.Load() {
+			h.users.Store(0)
+			return false
+		}
+	}
+	h.file.Close()
+	h.file = nil
+	hs.remove(h) // moves another handle under the hand
+	return true
+}
+
+// victim returns an idle handle, preferably a clean one, after setting its users to notOpen. It returns nil if all are
+// pinned or in use. The caller holds hs.mu.
+func (hs *Handles) victim() *handle {
+	passed := 0
+	for i := range 3 * len(hs.open) {
 		if hs.hand >= len(hs.open) {
 			hs.hand = 0
 		}
 		h := hs.open[hs.hand]
-		if h.pinned || h.dirty.Load() && !dirtyToo || h.used.Swap(false) || !h.users.CompareAndSwap(0, notOpen) {
-			hs.hand++
-			continue
+		switch {
+		case h.pinned || h.used.Swap(false):
+		case h.dirty.Load() && passed < dirtyLookahead && i < 2*len(hs.open):
+			passed++
+		case h.users.CompareAndSwap(0, notOpen):
+			return h
 		}
-		if h.dirty.Swap(false) {
-			if err := h.file.Sync(); err != nil {
-				h.lost.Store(&err)
-			}
-		}
-		h.file.Close()
-		h.file = nil
-		hs.remove(h) // moves another handle under the hand
-		return true
+		hs.hand++
 	}
-	return false
+	return nil
 }
 
 // acquire opens the file if necessary and prevents its eviction until release.
@@ -197,6 +227,23 @@ func (h *handle) acquire() (vfs.File, error) {
 	hs := h.owner
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
+	if h.users.Load() < 0 && !h.final.Load() {
+		hs.evict()
+	}
+	f, err := h.openLocked()
+	for try := 0; outOfHandles(err) && try < outOfHandlesTries; try++ {
+		// The rest of the process has exhausted the descriptor limit.
+		if !hs.closeOne() {
+			<-time.After(time.Millisecond) // wait for descriptors to be freed
+		}
+		f, err = h.openLocked()
+	}
+	return f, err
+}
+
+// openLocked is the slow path of acquire. The caller holds h.owner.mu.
+func (h *handle) openLocked() (vfs.File, error) {
+	hs := h.owner
 	if h.final.Load() {
 		return nil, ErrClosed
 	}
@@ -204,15 +251,7 @@ func (h *handle) acquire() (vfs.File, error) {
 		h.users.Add(1)
 		return h.file, nil
 	}
-	hs.evict()
 	f, err := hs.openFile(h)
-	for try := 0; outOfHandles(err) && try < outOfHandlesTries; try++ {
-		// The rest of the process has exhausted the descriptor limit.
-		if !hs.closeOne(false) && !hs.closeOne(true) {
-			<-time.After(time.Millisecond) // wait for descriptors to be freed
-		}
-		f, err = hs.openFile(h)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -308,14 +347,16 @@ func (h *handle) acquireForWrite() (vfs.File, error) {
 
 // Sync also returns the error of a sync that failed during eviction.
 func (h *handle) Sync() error {
-	if err := h.lost.Load(); err != nil {
-		return *err
-	}
 	f, err := h.acquire()
 	if err != nil {
 		return err
 	}
 	defer h.release()
+	h.syncing.RLock()
+	defer h.syncing.RUnlock()
+	if err := h.lost.Load(); err != nil {
+		return *err
+	}
 	h.dirty.Store(false)
 	if err := f.Sync(); err != nil {
 		h.dirty.Store(true)

@@ -8,7 +8,8 @@
 //   - Writers serialize on Log.mu and publish an immutable [View]. The bytes visible through a view never change, even
 //     after truncation or deletion.
 //   - Data between the log start offset and the recovery point is durable.
-//   - A leader epoch is checkpointed before its first batch is written.
+//   - A leader epoch is checkpointed before its first batch is written. Power loss may bring back an earlier checkpoint
+//     only if that is a prefix of the new one and the recovery point is not past the batch, so that the scan adds the rest.
 //   - No crash leaves a log that ends below its checkpointed recovery point: a truncation lowers that first. The other
 //     checkpoints that it lowers are durable before the next append.
 //   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
@@ -143,7 +144,8 @@ type Log struct {
 	epochsUnverified  bool  // see View.EpochsVerified
 	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
-	epochsStale       bool // epochs differs from the checkpoint file
+	epochsStale       bool         // epochs differs from the checkpoint file
+	epochsSaved       *epoch.Cache // content of the checkpoint file; nil if unknown
 	removal           Removal
 	removalSaved      bool // the file removalName holds removal
 	producers         producer.Table
@@ -155,6 +157,7 @@ type Log struct {
 	pointUnsaved      bool             // the checkpointed recovery point may be above recoveryPoint
 	loadStart         int64            // the log start while the log is being loaded
 	foundUnsynced     bool             // the previous process may not have synced its last truncation
+	epochsUnsynced    bool             // the next flush must sync the first epoch checkpoint
 	// dirChanges counts directory entry changes, and dirSynced those known to be durable. Unlike a dirty flag, counters
 	// stay correct when a flush runs outside mu.
 	dirChanges, dirSynced int
@@ -426,10 +429,31 @@ func (l *Log) persistEpochs() error {
 	if !l.epochsStale {
 		return nil
 	}
-	if err := epoch.Write(l.o.FS, l.path(epoch.CheckpointName), l.epochs); err != nil {
+	return l.writeEpochs(epoch.Write)
+}
+
+// persistNewEpochs is persistEpochs before an append. If epochs were only added, it leaves the directory sync to the
+// next flush, which halves the syncs of a failover. The first checkpoint of a log is not synced at all, because recovery
+// rebuilds one that is missing or incomplete. It cannot do either for the epochs of remote segments.
+func (l *Log) persistNewEpochs() error {
+	if !l.epochsStale || l.epochsSaved == nil || !l.epochs.Extends(*l.epochsSaved, l.recoveryPoint.Load()) ||
+		l.remote || l.config.Load().Tiered {
+		return l.persistEpochs()
+	}
+	l.dirChanges++
+	if l.leo == 0 && l.epochsSaved.Len() == 0 && l.epochs.Len() == 1 {
+		l.epochsUnsynced = true
+		return l.writeEpochs(epoch.Create)
+	}
+	return l.writeEpochs(epoch.Replace)
+}
+
+func (l *Log) writeEpochs(write func(vfs.FS, string, epoch.Cache) error) error {
+	l.epochsSaved = nil
+	if err := write(l.o.FS, l.path(epoch.CheckpointName), l.epochs); err != nil {
 		return err
 	}
-	l.epochsStale = false
+	l.epochsStale, l.epochsSaved = false, new(l.epochs)
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"path/filepath"
 
 	"github.com/stelelog/stele/internal/record"
@@ -29,6 +30,33 @@ func (d Data) ReadAll(buf []byte) ([]byte, error) {
 	}
 	b, err := readBatch(d.File, d.Position, d.Length, buf)
 	return b, err
+}
+
+const (
+	// Trimming reads up to trimHeaders batch headers, which pays off only for batches of at least trimBatchSize bytes.
+	trimBatchSize = 64 << 10
+	trimHeaders   = 16
+)
+
+// Trimmed returns d without a partial batch at its end, if its batches are large. A fetcher discards that batch and
+// fetches it again, which can double the bytes sent. If a header cannot be read, Trimmed returns d.
+func (d Data) Trimmed() Data {
+	if d.FirstBatchSize < trimBatchSize || d.Length > trimHeaders*d.FirstBatchSize {
+		return d
+	}
+	r := newHeaderReader(d.File, math.MaxInt64)
+	defer r.close()
+	for whole, i := d.FirstBatchSize, 0; whole < d.Length && i < trimHeaders; i++ {
+		b, err := r.header(d.Position + int64(whole))
+		if err != nil {
+			break
+		}
+		if b.Length() > d.Length-whole {
+			d.Length = whole
+		}
+		whole += b.Length()
+	}
+	return d
 }
 
 // located is a batch found in a segment.

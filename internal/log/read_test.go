@@ -420,3 +420,22 @@ func TestUpperBoundIsAboveTheRange(t *testing.T) {
 		}
 	}
 }
+
+func TestTrimmedRemovesOnlyALargePartialBatch(t *testing.T) {
+	t.Parallel()
+	large := len(batch(1, trimBatchSize, ts0))
+	for _, c := range []struct{ size, maxBytes, want int }{
+		{trimBatchSize, 2*large - 1, large}, {trimBatchSize, 2 * large, 2 * large},
+		{trimBatchSize, 2*large + 1, 2 * large}, {trimBatchSize, 9 * large, 3 * large}, {1000, 1500, 1500},
+	} {
+		x := newTester(t, Config{}).open()
+		for range 3 {
+			x.append(batch(1, c.size, ts0))
+		}
+		v := x.log.View()
+		if got := must(v.Read(0, 3, c.maxBytes, true)).Trimmed().Length; got != c.want {
+			t.Errorf("batches of %d bytes, limit %d: %d bytes, want %d", c.size, c.maxBytes, got, c.want)
+		}
+		v.Release()
+	}
+}

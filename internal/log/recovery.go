@@ -190,9 +190,19 @@ func (d *loader) prepareDir() error {
 		}
 	}
 	var err error
-	l.names, err = sweep(l.o.FS, l.o.Dir)
+	if l.names, err = sweep(l.o.FS, l.o.Dir); err != nil {
+		return err
+	}
 	l.wasFuture, l.remote = slices.Contains(l.names, futureMarker), slices.Contains(l.names, remoteMarker)
-	return err
+	if !slices.Equal(l.names, []string{PartitionMetadataName}) {
+		return nil
+	}
+	// Place.Prepare wrote the topic ID, in this process or an earlier one. It must be durable before the first
+	// append. Its name is synced with the first segment's, unless that is preallocated and could be mistaken for records.
+	if err := l.syncFile(l.path(PartitionMetadataName)); err != nil || !l.config.Load().Preallocate {
+		return err
+	}
+	return l.o.FS.SyncDir(l.o.Dir)
 }
 
 // files returns the segment base offsets and removes orphaned indexes.
@@ -673,10 +683,9 @@ func (d *loader) decideBounds() error {
 			return err
 		}
 		d.segs, d.states = []*segment{seg}, []segmentState{emptyState(base)}
-		if base > 0 { // the next checkpoint omits a log start offset that the file name implies
-			if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
-				return err
-			}
+		// The file name implies the log start offset. If power loss kept only a later segment, the log would start there.
+		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+			return err
 		}
 		d.created = true
 		d.lastMeta = activeMeta{firstTimestamp: record.NoTimestamp, allocated: l.config.Load().Preallocate}
@@ -772,6 +781,7 @@ func (d *loader) install() error {
 	}
 	l.dirChanges++
 	l.foundUnsynced = !l.o.Clean && !d.created
+	l.epochsUnsynced = l.foundUnsynced && l.o.RecoveryPoint <= 0
 	// Segment deletions may be unsynced too, so keep the log start offset in the checkpoint.
 	l.retiring.Store(l.foundUnsynced && l.o.LogStart >= 0)
 	if !l.o.Clean && l.leo-l.recoveryPoint.Load() >= l.config.Load().FlushMessages {

@@ -16,10 +16,13 @@ func (d *loader) readEpochs(haveData bool) error {
 	var bad *epoch.CorruptError
 	switch {
 	case err == nil && c.Len() > 0:
-		l.epochs, d.checkpoint = c, c
+		l.epochs, d.checkpoint, l.epochsSaved = c, c, &c
 		return nil
 	case err == nil || isNotExist(err):
 		d.rebuildEpochs, l.epochsStale = haveData, haveData // a new log has no checkpoint yet
+		if !haveData {
+			l.epochsSaved = &epoch.Cache{}
+		}
 		return nil
 	case !errors.As(err, &bad):
 		return err

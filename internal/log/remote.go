@@ -237,6 +237,7 @@ func (l *Log) writeRemoteState(r Remote, producers *producer.Table) error {
 	if r.Start == r.End {
 		return l.setRemote(false)
 	}
+	l.epochsSaved = nil
 	if err := epoch.Write(l.o.FS, l.path(epoch.CheckpointName), r.Epochs); err != nil {
 		return err
 	}

@@ -62,6 +62,7 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 	}
 	tail := Tail{LastEpoch: -1, CommittedEpoch: -1, Remote: slices.Contains(names, remoteMarker)}
 	var bases []int64
+	var scanned []epoch.Entry
 	for _, name := range names {
 		if base, ok := fileOffset(name); ok && name == logName(base) {
 			bases = append(bases, base)
@@ -72,7 +73,7 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 			continue
 		}
 		tail.EndOffset = max(tail.EndOffset, base)
-		err := tail.scan(fsys, dir, base, recoveryPoint)
+		err := tail.scan(fsys, dir, base, recoveryPoint, &scanned)
 		if err != nil && !errors.Is(err, errTorn) {
 			return Tail{}, err
 		}
@@ -89,8 +90,15 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 	highWatermark, known := r.highWatermarks[tp]
 	tail.HighWatermark = min(max(highWatermark, 0), tail.EndOffset)
 	epochs, err := epoch.Read(fsys, filepath.Join(dir, epoch.CheckpointName))
-	if err != nil {
-		return tail, nil // a missing or corrupt checkpoint leaves the epochs unknown
+	if err != nil && recoveryPoint > 0 {
+		return tail, nil // a missing or corrupt checkpoint leaves the epochs of flushed records unknown
+	}
+	for _, e := range scanned { // power loss can take the latest epochs from the checkpoint, but not their batches
+		if last, ok := epochs.Latest(); !ok || e.Epoch > last.Epoch {
+			if epochs, _, err = epochs.Assign(e.Epoch, e.StartOffset); err != nil {
+				return Tail{}, err
+			}
+		}
 	}
 	if last, ok := epochs.ForOffset(tail.EndOffset); ok && tail.LastEpoch < 0 && tail.EndOffset > 0 {
 		tail.LastEpoch = last
@@ -106,8 +114,9 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 	return tail, nil
 }
 
-// scan advances the tail over a segment's batches, beginning with one below from if there is any.
-func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64) error {
+// scan advances the tail over a segment's batches, beginning with one below from if there is any. It appends each
+// new leader epoch to epochs.
+func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64, epochs *[]epoch.Entry) error {
 	f, err := fsys.OpenFile(filepath.Join(dir, logName(base)), os.O_RDONLY, 0)
 	if err != nil {
 		return err
@@ -125,6 +134,9 @@ func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64) error {
 		}
 		if err != nil {
 			return err
+		}
+		if e := b.PartitionLeaderEpoch(); e > max(t.LastEpoch, -1) && b.BaseOffset() >= 0 {
+			*epochs = append(*epochs, epoch.Entry{Epoch: e, StartOffset: b.BaseOffset()})
 		}
 		t.EndOffset, t.LastEpoch = b.NextOffset(), b.PartitionLeaderEpoch()
 	}

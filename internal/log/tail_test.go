@@ -70,3 +70,29 @@ func TestTailListsTheEpochsAboveTheHighWatermark(t *testing.T) {
 		}
 	}
 }
+
+func TestTailFindsTheEpochsThatPowerLossTookFromTheCheckpoint(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, DefaultConfig()).open()
+	tp := kafka.TopicPartition{Topic: "t"}
+	for e := range int32(2) {
+		must(x.try(batch(2, 100, ts0), e, AppendOptions{}))
+	}
+	for name, content := range map[string][]byte{
+		"/data/" + HighWatermarkCheckpoint: formatCheckpoint(map[kafka.TopicPartition]int64{tp: 2}),
+		x.dir + "/" + epoch.CheckpointName: epoch.Format(must(epoch.New(epoch.Entry{}))),
+	} {
+		if err := vfs.WriteFileAtomic(x.fs, name, content); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want := Tail{EndOffset: 4, LastEpoch: 1, HighWatermark: 2, Uncommitted: []epoch.Entry{{Epoch: 1, StartOffset: 2}}}
+	for _, state := range []string{"earlier", "missing"} {
+		if state == "missing" {
+			x.remove(epoch.CheckpointName)
+		}
+		if tail, err := NewTailReader(x.fs, "/data").Read(x.dir, tp); err != nil || !reflect.DeepEqual(tail, want) {
+			t.Errorf("%s checkpoint: got %+v, %v; want %+v", state, tail, err, want)
+		}
+	}
+}

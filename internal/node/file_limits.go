@@ -8,7 +8,7 @@ import (
 
 const (
 	// maxDefaultOpenFiles caps the default limit on open segment files.
-	maxDefaultOpenFiles = 16384
+	maxDefaultOpenFiles = 262144
 	// spareHandles is the number of file descriptors reserved for listeners, checkpoints, snapshots, directory syncs
 	// and index rebuilds.
 	spareHandles = 128

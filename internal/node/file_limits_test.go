@@ -10,7 +10,7 @@ func TestFileLimitsFitRlimit(t *testing.T) {
 	for _, c := range []struct{ setting, handles, files, connections int }{
 		{-1, 1024, 256, 640},
 		{-1, 20000, 5000, 14872},
-		{-1, 1 << 20, 16384, 1<<20 - 128 - 16384},
+		{-1, 1 << 21, 1 << 18, 1<<21 - 128 - 1<<18},
 		{500, 1024, 500, 396},
 		{0, 1024, 0, 896},
 		{1000, 1024, 1000, 16},

@@ -145,7 +145,7 @@ func (m *Manager) changedBy(
 ) (changed []assignment) {
 	for id, c := range delta.Topics {
 		if c.Removed {
-			m.dropTopic(id, changes)
+			m.dropTopic(delta.Base(), id, changes)
 			continue
 		}
 		t, ok := img.TopicByID(id)
@@ -174,10 +174,14 @@ func (m *Manager) dropVanished(img *metadata.Image, changes *roleChangeLogger) {
 	}
 }
 
-// dropTopic removes all partitions of a topic that was deleted.
-func (m *Manager) dropTopic(id kafka.UUID, changes *roleChangeLogger) {
-	for _, p := range m.partitions() {
-		if p.topicID == id {
+// dropTopic removes all partitions of a topic that was deleted after the image before.
+func (m *Manager) dropTopic(before *metadata.Image, id kafka.UUID, changes *roleChangeLogger) {
+	t, existed := before.TopicByID(id)
+	if !existed {
+		return
+	}
+	for _, state := range t.Partitions().All() {
+		if p := m.hosted(assignment{t, state}); p != nil && p.topicID == id {
 			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", changes)
 		}
 	}
@@ -238,6 +242,10 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 		}
 	}
 	forEachParallel(all, func(one placed) {
+		tp := kafka.TopicPartition{Topic: one.topic.Name, Partition: one.state.ID}
+		one.place.Prepare(tp, one.topic.ID, m.isNew(one.state))
+	})
+	forEachParallel(all, func(one placed) {
 		if err := m.create(img, one.topic, one.state, one.place); err != nil {
 			m.recordOpenFailure(one.assignment, err)
 		}
@@ -252,7 +260,8 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	}
 	l := core.LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch,
 		PartitionEpoch: a.state.PartitionEpoch,
-		Replicas:       a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
+		Replicas:       a.state.Replicas, ISR: a.state.ISR, ELR: a.state.ELR,
+		Recovering: a.state.RecoveryState == metadata.Recovering}
 	defer p.tierRoleChanged()
 	if slices.Contains(l.ISR, m.o.BrokerID) {
 		p.checkpointedHW.Store(core.NoOffset)
@@ -305,18 +314,22 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 	}
 }
 
+// isNew reports whether no log can exist yet: the replica has no directory assignment, or the partition has never
+// changed.
+func (m *Manager) isNew(state *metadata.Partition) bool {
+	return directoryOf(state, m.o.BrokerID) == kafka.DirUnassigned || state.PartitionEpoch == 0
+}
+
 // create opens or creates the log of a newly assigned partition.
 func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata.Partition, place *log.Place) error {
 	c := m.o.TopicConfig(img, t.Name)
 	assigned, _ := state.Directory(m.o.BrokerID)
-	// No log can exist yet if the replica has no directory assignment or the partition has never changed.
-	isNew := assigned == kafka.DirUnassigned || state.PartitionEpoch == 0
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
 	m.mu.RLock()
 	failed := m.unopened[tp]
 	m.mu.RUnlock()
 	place.LastCopy = failed != errReplaceable || !m.ledElsewhere(state)
-	l, err := place.Create(tp, t.ID, c.Log, isNew)
+	l, err := place.Create(tp, t.ID, c.Log, m.isNew(state))
 	if err != nil {
 		return err
 	}
