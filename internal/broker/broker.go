@@ -48,6 +48,8 @@ type Options struct {
 	Controllers      []Controller // voters or bootstrap servers
 	ControllerDialer wire.Dialer  // for the controller listener
 	BrokerDialer     wire.Dialer  // for the inter-broker listener
+	// InterBrokerListener is the name of the listener on which other brokers are pinged.
+	InterBrokerListener string
 
 	HeartbeatInterval    time.Duration // broker.heartbeat.interval.ms
 	RegistrationTimeout  time.Duration // initial.broker.registration.timeout.ms
@@ -78,6 +80,7 @@ type Broker struct {
 	observer    *observer
 	builder     *imageBuilder
 	life        *lifecycle
+	neighbors   *neighbors
 	producers   producerIDs
 	assignments *assignments
 	inSync      *isrChanges
@@ -102,7 +105,8 @@ func New(opts Options) *Broker {
 	b.channel = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
 	b.forwarding = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
 	b.life = newLifecycle(&b.opts)
-	b.life.do = b.channel.Do
+	b.neighbors = newNeighbors(b)
+	b.life.do, b.life.silent = b.channel.Do, b.neighbors.silent
 	b.life.image = b.known
 	b.life.applied = func() int64 { return b.known().Offset() }
 	b.producers.allocate, b.producers.wanted = b.allocateProducerIDs, make(chan struct{}, 1)
@@ -123,6 +127,7 @@ func (b *Broker) Start() {
 		}
 	})
 	b.running.Go(func() { b.life.run(ctx) })
+	b.running.Go(func() { b.neighbors.run(ctx) })
 	b.running.Go(func() { b.producers.run(ctx) })
 	b.running.Go(func() { b.inSync.run(ctx) })
 	b.running.Go(func() {

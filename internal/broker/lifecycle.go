@@ -62,6 +62,7 @@ type lifecycle struct {
 	do      func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	applied func() int64 // last metadata offset applied to the image; -1 before the first
 	image   func() *metadata.Image
+	silent  func() []wire.SilentBroker
 	logger  *slog.Logger
 
 	state        atomic.Int32
@@ -250,6 +251,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		full = l.opts.FullDirectories()
 	}
 	wire.SetFullDirectories(req, full)
+	wire.SetSilentBrokers(req, l.silent())
 	logs := l.nextLogReports()
 	wire.SetLogReports(&req.UnknownTags, logs)
 	attempt, cancel := context.WithTimeout(ctx, interval)
@@ -288,7 +290,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		closeOnce(l.unfenced)
 	}
 	if response.IsFenced && l.State() == StateRunning {
-		l.setHealth("is fenced: its session with the controller expired")
+		l.setHealth("is fenced: the controller did not hear from it in time")
 	} else if len(full) > 0 && l.othersCanServe() {
 		l.setHealth("has a log directory that is down to log.dir.reserve.bytes; free disk space")
 	} else {

@@ -24,7 +24,7 @@ func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
 		HeartbeatInterval: time.Hour, Logger: slog.New(slog.DiscardHandler),
 		LeaderlessLogs: func() []candidate.Report { return all },
 	})
-	l.applied = func() int64 { return 0 }
+	l.applied, l.silent = func() int64 { return 0 }, func() []wire.SilentBroker { return nil }
 	var received []candidate.Report
 	requests := 0
 	l.do = func(_ context.Context, req kmsg.Request) (kmsg.Response, error) {

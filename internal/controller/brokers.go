@@ -30,6 +30,10 @@ type contact struct {
 	lost time.Time
 	// refused is set if its listener has since refused a connection.
 	refused bool
+	// silences are the reports of the last heartbeat about the broker's neighbors.
+	silences []Silence
+	// unresponsive is when the reports about this broker sufficed to fence it, or zero.
+	unresponsive time.Time
 	// fullDirs are the log directories that the last heartbeat reported as full.
 	fullDirs []kafka.UUID
 	// registered is when this incarnation registered, or zero if that was with another controller.
@@ -38,6 +42,14 @@ type contact struct {
 	logs map[kafka.TopicIDPartition]candidate.Report
 	// reported are the reports of the heartbeat that is being processed.
 	reported []candidate.Report
+}
+
+// fenceAt returns when and why the broker must be fenced before its session expires. at is zero if there is no reason.
+func (k *contact) fenceAt() (at time.Time, cause string) {
+	if k.refused {
+		return k.lost.Add(LostConnectionDelay), CauseRefused
+	}
+	return k.unresponsive, CauseUnresponsive
 }
 
 func (c *Controller) contact(id int32) *contact {
@@ -60,7 +72,7 @@ func (c *Controller) Touch(now time.Time, id int32, epoch int64) {
 	if now.After(k.last) {
 		k.last = now
 	}
-	k.lost, k.refused = time.Time{}, false
+	k.lost, k.refused, k.unresponsive = time.Time{}, false, time.Time{}
 }
 
 // BrokerConnectionLost records that a broker closed its heartbeat connection. A new incarnation with the same

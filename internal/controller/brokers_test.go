@@ -303,7 +303,7 @@ func TestLostConnectionFencesEarly(t *testing.T) {
 		t.Fatal("fenced early")
 	}
 	k.now = k.now.Add(time.Millisecond)
-	if fenced := k.tick(); len(fenced) != 1 || !fenced[0].Refused || !k.broker(1).Fenced {
+	if fenced := k.tick(); len(fenced) != 1 || fenced[0].Cause != CauseRefused || !k.broker(1).Fenced {
 		t.Fatal("not fenced", fenced)
 	}
 }

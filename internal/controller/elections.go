@@ -43,7 +43,7 @@ func (o *op) leaveISRs(broker int32, unclean bool) {
 		}
 	})
 	if len(left) > 0 {
-		o.c.departures[broker] = departure{o.now, left}
+		o.c.departures[broker] = departure{o.now, o.c.sessionTimeout() / 2, left}
 	}
 	o.add(recs...)
 }

@@ -203,7 +203,9 @@ func chooseUnclean(live []candidate.Log) int32 {
 
 // departure records the ISRs from which the controller last removed a broker.
 type departure struct {
-	at         time.Time
+	at time.Time
+	// silence is how long another broker must have been out of contact by then to count as stopped too.
+	silence    time.Duration
 	partitions map[kafka.TopicIDPartition]bool
 }
 
@@ -212,7 +214,7 @@ type departure struct {
 // covers only the last min.insync.replicas of them.
 func (b *partitionChange) stoppedWith(last int32) (ids []int32) {
 	for _, id := range b.replicas {
-		if d := b.o.c.departures[id]; d.partitions[b.key()] && b.o.c.stoppedBy(last, d.at) {
+		if d := b.o.c.departures[id]; d.partitions[b.key()] && b.o.c.stoppedBy(last, d.at, d.silence) {
 			ids = append(ids, id)
 		}
 	}
@@ -223,7 +225,7 @@ func (b *partitionChange) stoppedWith(last int32) (ids []int32) {
 // controller does not learn of a smaller ISR, so it commits nothing without the former members. A follower that is cut
 // off only from the controller can acknowledge records until it is fenced. A former member then loses the comparison,
 // unless all others have lost their logs.
-func (c *Controller) stoppedBy(id int32, t time.Time) bool {
+func (c *Controller) stoppedBy(id int32, t time.Time, silence time.Duration) bool {
 	k := c.contacts[id]
-	return k == nil || k.offset < 0 || !k.lost.IsZero() && !k.lost.After(t) || t.Sub(k.last) >= c.sessionTimeout()/2
+	return k == nil || k.offset < 0 || !k.lost.IsZero() && !k.lost.After(t) || t.Sub(k.last) >= silence
 }

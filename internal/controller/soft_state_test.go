@@ -78,17 +78,17 @@ func TestEarlyFencingNeedsARefusalAfterTheLatestDisconnect(t *testing.T) {
 // A fenced broker's session ends, so a replacement with other directories can register, and its reports are dropped.
 func TestFencingByTheControllerEndsTheSession(t *testing.T) {
 	t.Parallel()
-	for _, refused := range []bool{true, false} {
+	for _, cause := range []string{CauseRefused, CauseExpired} {
 		k := newCluster(t)
 		k.start(1)
 		k.reportFull(1, dirOf(1))
 		wait := k.c.sessionTimeout()
-		if refused {
+		if cause == CauseRefused {
 			k.refuse(1)
 			wait = LostConnectionDelay
 		}
 		k.now = k.now.Add(wait)
-		k.want("fenced", k.tick(), fmt.Sprint([]Fenced{{1, k.broker(1).Epoch, refused}}))
+		k.want("fenced", k.tick(), fmt.Sprint([]Fenced{{1, k.broker(1).Epoch, cause}}))
 		k.want("replacement", k.canRestart(1, [16]byte{0xee}), "true")
 		k.want("soft state", []any{k.c.contacts[1].offset, k.c.contacts[1].fullDirs}, "[-1 []]")
 	}
@@ -259,9 +259,13 @@ func TestLastKnownElectionWaitsForTheBestReplica(t *testing.T) {
 func TestBrokerCountsAsStoppedAfterHalfASessionOfSilence(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t, "broker.session.timeout.ms=8000")
-	k.start(1)
-	stopped := func(id int32, after time.Duration) bool { return k.c.stoppedBy(id, k.now.Add(after)) }
-	k.want("silent", []bool{stopped(1, 4*time.Second-1), stopped(1, 4*time.Second), stopped(2, 0)}, "[false true true]")
+	k.start(1, 2)
+	k.topic("t", []int32{1, 2})
+	k.fence(2)
+	stopped := func(id int32, after time.Duration) bool {
+		return k.c.stoppedBy(id, k.now.Add(after), k.c.departures[2].silence)
+	}
+	k.want("silent", []bool{stopped(1, 4*time.Second-1), stopped(1, 4*time.Second), stopped(3, 0)}, "[false true true]")
 	k.c.BrokerConnectionLost(k.now.Add(time.Second), 1)
 	k.want("disconnected", []bool{stopped(1, time.Second-1), stopped(1, time.Second)}, "[false true]")
 }

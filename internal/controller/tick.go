@@ -48,8 +48,9 @@ func (c *Controller) NextDeadline() (at time.Time, ok bool) {
 	earliest(c.schedules.unclean)
 	earliest(c.schedules.tokens)
 	for id, k := range c.contacts {
-		if b, known := c.img.Broker(id); known && !b.Fenced && !k.lost.IsZero() && k.refused {
-			earliest(k.lost.Add(LostConnectionDelay))
+		if b, known := c.img.Broker(id); known && !b.Fenced {
+			due, _ := k.fenceAt()
+			earliest(due)
 		}
 	}
 	return at, !at.IsZero()
@@ -59,9 +60,15 @@ func (c *Controller) NextDeadline() (at time.Time, ok bool) {
 type Fenced struct {
 	Broker int32
 	Epoch  int64
-	// Refused is true if the broker's listener refused connections, and false if its session expired.
-	Refused bool
+	Cause  string
 }
+
+// The causes of Fenced.
+const (
+	CauseExpired      = "its session expired"
+	CauseRefused      = "it closed its connection and refuses new ones"
+	CauseUnresponsive = "it responds to neither its neighbors nor the controller"
+)
 
 // Tick runs the first task that is due at at.Now. The caller replays the records and repeats the call until
 // NextDeadline is in the future. The reply is a Fenced or nil.
@@ -72,16 +79,16 @@ func (c *Controller) Tick(at At) Result {
 	if !c.active {
 		return Result{}
 	}
-	if b := c.refusedBroker(now); b != nil {
-		o.fence(b)
-		*c.contact(b.ID) = contact{offset: -1}
-		return o.result(false, Fenced{b.ID, b.Epoch, true})
+	for id, b := range c.img.Brokers().All() {
+		if k := c.contacts[id]; k != nil && !b.Fenced {
+			if at, cause := k.fenceAt(); due(at) {
+				return o.endSession(b, cause)
+			}
+		}
 	}
 	if due(c.schedules.stale) {
 		if b := c.staleBroker(now); b != nil {
-			o.fence(b)
-			*c.contact(b.ID) = contact{offset: -1}
-			return o.result(false, Fenced{b.ID, b.Epoch, false})
+			return o.endSession(b, CauseExpired)
 		}
 		c.schedules.stale = now.Add(c.sessionTimeout() / 8)
 	}
@@ -146,12 +153,13 @@ func (c *Controller) staleBroker(now time.Time) *metadata.BrokerRegistration {
 	return nil
 }
 
-func (c *Controller) refusedBroker(now time.Time) *metadata.BrokerRegistration {
-	for id, b := range c.img.Brokers().All() {
-		if k := c.contacts[id]; !b.Fenced && k != nil && !k.lost.IsZero() && k.refused &&
-			now.Sub(k.lost) >= LostConnectionDelay {
-			return b
-		}
+// endSession fences a broker that has failed.
+func (o *op) endSession(b *metadata.BrokerRegistration, cause string) Result {
+	o.fence(b)
+	if d := o.c.departures[b.ID]; cause == CauseUnresponsive && d.at.Equal(o.now) {
+		d.silence = min(d.silence, o.c.unresponsiveTimeout()/2) // brokers that hung with it are silent for no longer
+		o.c.departures[b.ID] = d
 	}
-	return nil
+	*o.c.contact(b.ID) = contact{offset: -1}
+	return o.result(false, Fenced{b.ID, b.Epoch, cause})
 }

@@ -157,6 +157,26 @@ func (c *ControllerRegistration) Supports(feature string, level int16) bool {
 // Brokers returns the registered brokers by ID, including fenced ones.
 func (i *Image) Brokers() Map[int32, *BrokerRegistration] { return i.brokers }
 
+// Neighbors returns the unfenced brokers with the next lower and the next higher ID, wrapping around. The relation is
+// symmetric. A cluster of two has one neighbor each, and a fenced or unknown broker has none.
+func (i *Image) Neighbors(id int32) []*BrokerRegistration {
+	var ring []*BrokerRegistration
+	at := -1
+	for _, b := range i.brokers.All() {
+		if b.Fenced {
+			continue
+		}
+		if b.ID == id {
+			at = len(ring)
+		}
+		ring = append(ring, b)
+	}
+	if at < 0 || len(ring) == 1 {
+		return nil
+	}
+	return slices.Compact([]*BrokerRegistration{ring[(at+len(ring)-1)%len(ring)], ring[(at+1)%len(ring)]})
+}
+
 // Broker returns a registered broker.
 func (i *Image) Broker(id int32) (*BrokerRegistration, bool) { return i.brokers.Get(id) }
 

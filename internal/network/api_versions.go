@@ -40,11 +40,15 @@ func (s *Server) handleApiVersions(r *Request) Response {
 			resp.ErrorCode = kerr.InvalidRequest.Code
 			return Reply(resp)
 		}
+		if r.conn.broker == nil { // otherwise this is a ping, on a connection that was counted
+			s.metrics.clientSoftware(req.ClientSoftwareName, req.ClientSoftwareVersion)
+		}
 		// Truncated copies: the connection keeps them outside any budget.
 		r.conn.software = fmt.Sprintf("%.255s", req.ClientSoftwareName)
 		r.conn.softwareVersion = fmt.Sprintf("%.255s", req.ClientSoftwareVersion)
-		r.conn.broker = wire.ClaimedBroker(req)
-		s.metrics.clientSoftware(req.ClientSoftwareName, req.ClientSoftwareVersion)
+		if r.conn.broker = wire.ClaimedBroker(req); r.conn.broker != nil {
+			wire.AcknowledgeBroker(resp)
+		}
 	} else if r.conn.software == "" {
 		s.metrics.clientSoftware("unknown", "unknown") // not sent before v3
 	}

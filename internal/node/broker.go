@@ -169,6 +169,7 @@ func (n *Node) startBroker() error {
 		Features:   brokerFeatures(), LogDirIDs: ids, MetadataDirID: n.plan.IDs[n.plan.MetadataDir],
 		PreviousBrokerEpoch: previous, MinQuorumEpoch: n.minQuorumEpoch,
 		Controllers: controllers, ControllerDialer: n.dialers.controller, BrokerDialer: n.dialers.interBroker,
+		InterBrokerListener:  n.config.InterBrokerListener(),
 		HeartbeatInterval:    n.config.Duration("broker.heartbeat.interval.ms"),
 		RegistrationTimeout:  n.config.Duration("initial.broker.registration.timeout.ms"),
 		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),

@@ -116,6 +116,8 @@ var (
 	metricBrokerState = nodeMetrics.Gauge("stele_broker_state", "Broker state, numbered as in Kafka; 3 is running.",
 		"kafka.server:type=KafkaServer,name=BrokerState")
 	metricBrokerEpoch = nodeMetrics.Gauge("stele_broker_epoch", "Broker epoch; -1 before registration.", "")
+	metricSilent      = nodeMetrics.Gauge("stele_broker_silent_neighbors",
+		"Brokers, of the two that this one pings, that do not respond on their inter-broker listener.", "")
 	metricImageOffset = nodeMetrics.Gauge("stele_metadata_image_offset",
 		"Last metadata offset that this broker has applied.",
 		"kafka.server:type=broker-metadata-metrics last-applied-record-offset")
@@ -368,6 +370,7 @@ func (n *Node) collect(s telemetry.Sink) {
 	if n.broker != nil {
 		s.Value(metricBrokerState, float64(n.broker.State()), "state", n.broker.State().String())
 		s.Value(metricBrokerEpoch, float64(n.broker.Epoch()))
+		s.Value(metricSilent, float64(n.broker.SilentNeighbors()))
 		s.Value(metricImageOffset, float64(n.broker.Image().Offset()))
 		s.Value(metricImageLag, n.broker.MetadataLag().Seconds())
 		collectLeaderless(s, n.broker.Image())

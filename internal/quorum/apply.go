@@ -340,7 +340,7 @@ func (m *machine) tick(now time.Time) error {
 			return err
 		}
 		if f, ok := result.Reply.(controller.Fenced); ok {
-			m.log.Info("broker fenced", "broker", f.Broker, "brokerEpoch", f.Epoch, "listenerRefused", f.Refused)
+			m.log.Info("broker fenced", "broker", f.Broker, "brokerEpoch", f.Epoch, "cause", f.Cause)
 		}
 	}
 	return nil

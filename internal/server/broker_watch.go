@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // probeTimeout bounds a connection attempt to a broker. A timeout is not evidence that the broker is dead.
@@ -22,6 +23,7 @@ type brokerWatch struct {
 	mu      sync.Mutex
 	brokers map[int32]brokerContact
 	probed  map[int32]probedBroker
+	fetched map[int32]time.Time // last metadata fetch of each registered broker
 	closed  bool
 
 	running sync.WaitGroup
@@ -89,7 +91,31 @@ func (a *ControllerAPI) probe(ctx context.Context, id int32, epoch int64, addr s
 
 func newBrokerWatch() *brokerWatch {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &brokerWatch{brokers: map[int32]brokerContact{}, probed: map[int32]probedBroker{}, ctx: ctx, cancel: cancel}
+	return &brokerWatch{
+		brokers: map[int32]brokerContact{}, probed: map[int32]probedBroker{}, fetched: map[int32]time.Time{},
+		ctx: ctx, cancel: cancel,
+	}
+}
+
+// recordFetch records a broker's metadata fetch. Fetches show that it is alive more often than heartbeats do.
+func (w *brokerWatch) recordFetch(broker int32, at time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.fetched[broker] = at
+}
+
+// silences converts the reports of a heartbeat for the controller, whose clock shows now.
+func (w *brokerWatch) silences(reports []wire.SilentBroker, now time.Time) (all []controller.Silence) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, r := range reports {
+		s := controller.Silence{Broker: r.ID, Epoch: r.Epoch, For: r.For}
+		if at, ok := w.fetched[r.ID]; ok {
+			s.LastFetch = now.Add(-time.Since(at))
+		}
+		all = append(all, s)
+	}
+	return all
 }
 
 // recordContact records a broker's registration or heartbeat.
@@ -112,6 +138,7 @@ func (w *brokerWatch) forget() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.brokers)
+	clear(w.fetched)
 }
 
 // lost removes the brokers whose last contact was on conn, and returns their broker epochs by id.

@@ -202,6 +202,9 @@ func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 		return network.CloseConnection(err)
 	}
 	r.ReleaseBody()
+	if _, registered := a.host.Committed().Broker(req.ReplicaState.ID); registered {
+		a.watch.recordFetch(req.ReplicaState.ID, r.Received)
+	}
 	return network.Reply(a.host.Fetch(r.Context(), req, r.Listener))
 }
 

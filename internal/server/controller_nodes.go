@@ -42,6 +42,7 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 	}
 	reply, err := do[controller.HeartbeatReply](a, r,
 		func(c *controller.Controller, at controller.At) controller.Result {
+			c.ReportSilence(at.Now, req.BrokerID, req.BrokerEpoch, a.watch.silences(wire.SilentBrokers(req), at.Now))
 			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, wire.FullDirectories(req))
 			if reportsLogs {
 				c.ReportLogs(req.BrokerID, req.BrokerEpoch, logs)

@@ -18,6 +18,11 @@ import (
 // DialFunc opens a network connection; (*net.Dialer).DialContext is one.
 type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
+const (
+	defaultSoftwareName    = "stele"
+	defaultSoftwareVersion = "0"
+)
+
 // DialOptions configures a connection. The zero value is valid.
 type DialOptions struct {
 	// Broker, unless nil, identifies this end as a broker of the cluster.
@@ -104,10 +109,10 @@ type call struct {
 // Dial connects, negotiates API versions and authenticates. ctx bounds only these steps, not the life of the connection.
 func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) (*Conn, error) {
 	if opts.SoftwareName == "" {
-		opts.SoftwareName = "stele"
+		opts.SoftwareName = defaultSoftwareName
 	}
 	if opts.SoftwareVersion == "" {
-		opts.SoftwareVersion = "0"
+		opts.SoftwareVersion = defaultSoftwareVersion
 	}
 	if opts.MaxFrame == 0 {
 		opts.MaxFrame = DefaultMaxFrame

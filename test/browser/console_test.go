@@ -58,7 +58,8 @@ func startCluster(t *testing.T) *cluster {
 			"offsets.topic.replication.factor=3", "transaction.state.log.replication.factor=3",
 			"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "min.insync.replicas=1",
 			"broker.heartbeat.interval.ms=200", "auto.leader.rebalance.enable=false",
-			"broker.session.timeout.ms=45000") // surviveHungBroker needs the hung broker to remain the leader
+			// surviveHungBroker needs the hung broker to remain the leader.
+			"broker.session.timeout.ms=45000", "broker.unresponsive.timeout.ms=45000")
 		must(t, c.nodes[id].Start(filepath.Join(c.dir, fmt.Sprint(id)), c.settings[id]...))
 		t.Cleanup(c.nodes[id].Kill)
 	}

@@ -286,7 +286,7 @@ func TestHostsBlackHole(t *testing.T) {
 // A broker advertises localhost, so its address always refuses the controller. That is no evidence of a crash.
 func TestHostsUnreachableListenerDoesNotFence(t *testing.T) {
 	t.Parallel()
-	c := newHosts(t, 1, "broker.session.timeout.ms=60000")
+	c := newHosts(t, 1, "broker.session.timeout.ms=60000", "broker.unresponsive.timeout.ms=2000")
 	c.start()
 	n := c.add("process.roles=broker", "listeners=PLAINTEXT://:29092",
 		"advertised.listeners=PLAINTEXT://localhost:29092",

@@ -333,7 +333,7 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				"remote.log.storage.snapshot.credentials.enable",
 				"http.listen", "cluster.id", "metrics.max.lag.series", "metrics.max.topics",
 				"client.telemetry.otlp.url", "client.telemetry.otlp.headers", "client.telemetry.max.bytes.per.second",
-				"ledger.topic.enable", "producer.id.max.count",
+				"ledger.topic.enable", "producer.id.max.count", "broker.unresponsive.timeout.ms",
 				"console.enable", "console.hosts", "console.listener.name", "console.remote.anonymous.enable",
 				"console.remote.plaintext.enable", "console.schema.registry.url", "console.schema.registry.user.info",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",

@@ -19,6 +19,9 @@ import (
 )
 
 const (
+	// noEarlyFencing leaves an unreachable broker unfenced until its session expires.
+	noEarlyFencing = "broker.unresponsive.timeout.ms=600000"
+
 	metadataLog  = "/meta/__cluster_metadata-0"
 	twoListeners = "1:listeners=PLAINTEXT://n1:9092,INTERNAL://n1:9094,CONTROLLER://n1:9093 " +
 		"2:listeners=PLAINTEXT://n2:9092,INTERNAL://n2:9094 "
@@ -124,7 +127,7 @@ var replicationProbes = []probe{
 	}},
 	{"replica.socket.timeout.ms=1000", "", 2, redials("n1:9092")},
 	{"replica.socket.receive.buffer.bytes=4000000", "", 2, traces("n2>n1:9092 SO_RCVBUF=4000000")},
-	{"replica.lag.time.max.ms=2000", "", 2, func(c *cluster) bool {
+	{"replica.lag.time.max.ms=2000", noEarlyFencing, 2, func(c *cluster) bool {
 		c.network.Block(2, 1)
 		c.write(1, message{acks: 1})
 		advance(5)
@@ -166,10 +169,15 @@ var controllerProbes = []probe{
 		return c.partitions("t")[0].Leader == 3
 	}},
 	{"broker.heartbeat.interval.ms=100", "", 1, repeats("BrokerHeartbeat", 15)},
-	{"broker.session.timeout.ms=3000", "", 2, func(c *cluster) bool {
+	{"broker.session.timeout.ms=3000", noEarlyFencing, 2, func(c *cluster) bool {
 		c.network.Block(2, 1)
 		advance(5)
 		return len(c.brokers()) == 1
+	}},
+	{noEarlyFencing, "", 2, func(c *cluster) bool {
+		c.cut(1, 2)
+		advance(4)
+		return len(c.brokers()) == 2
 	}},
 	{"controlled.shutdown.enable=false", "", 2, func(c *cluster) bool {
 		c.network.Block(2, 1) // a controlled shutdown now waits for the controller

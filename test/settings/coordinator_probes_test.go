@@ -23,7 +23,7 @@ var coordinatorProbes = withCoordinators([]probe{
 	{"offsets.retention.check.interval.ms=1000", "offsets.retention.minutes=1", 1, expiresCommit},
 	{"offset.metadata.max.bytes=0", "", 1, fails(commitRequest("m"))},
 	{"group.coordinator.max.bytes=1", "", 1, fails(commitRequest(""))},
-	{"offsets.commit.timeout.ms=500", "", 1, func(c *cluster) bool {
+	{"offsets.commit.timeout.ms=500", noEarlyFencing, 1, func(c *cluster) bool {
 		stallReplication(c, offsetsTopic)
 		return elapsed(func() { _ = c.do(commitRequest("")) }) < 2
 	}},
@@ -105,7 +105,7 @@ var coordinatorProbes = withCoordinators([]probe{
 		expiresTransactionalID},
 	{"transaction.remove.expired.transaction.cleanup.interval.ms=100", "transactional.id.expiration.ms=100", 1,
 		expiresTransactionalID},
-	{"request.timeout.ms=500", "", 1, func(c *cluster) bool {
+	{"request.timeout.ms=500", noEarlyFencing, 1, func(c *cluster) bool {
 		stallReplication(c, transactionsTopic)
 		return elapsed(func() { _, _ = c.initTransactions(60_000) }) < 2
 	}},

@@ -103,7 +103,7 @@ func fetchedBytes(resp kmsg.Response) (n int) {
 func withTopic(t *testing.T, name string, nodes int, test func(*testing.T, *cluster)) {
 	t.Run(name, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t)
+			c := newCluster(t, noEarlyFencing)
 			c.must(c.startWithTopic(nodes))
 			test(t, c)
 		})

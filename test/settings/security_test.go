@@ -76,7 +76,7 @@ func TestB153_CertificatesAreReloaded(t *testing.T) {
 			_, err := conn.Request(c.t.Context(), kmsg.NewPtrApiVersionsRequest())
 			c.must(err)
 		}
-		if c.write(1, message{}); c.count("n2 dial n1:9095") != 1 {
+		if c.write(1, message{}); c.count("n2 dial n1:9095") != 2 { // for fetches and pings
 			c.t.Error("the follower had to reconnect")
 		}
 	})

@@ -22,7 +22,7 @@ var shareProbes = withCoordinators(slices.Concat([]probe{
 		withShareTopic(hasConfig(kafka.ShareTopic, "segment.bytes", "2000000"))},
 	{"share.coordinator.state.topic.min.isr=1", "share.coordinator.state.topic.replication.factor=2", 2,
 		withShareTopic(hasConfig(kafka.ShareTopic, "min.insync.replicas", "1"))},
-	{"share.coordinator.write.timeout.ms=500", "", 1, func(c *cluster) bool {
+	{"share.coordinator.write.timeout.ms=500", noEarlyFencing, 1, func(c *cluster) bool {
 		m := c.shareMemberWith(1)
 		stallReplication(c, kafka.ShareTopic)
 		return elapsed(func() { _ = m.acknowledge(0, share.Accept) }) < 2

@@ -42,6 +42,7 @@ var required = []string{
 	"elect: the most complete log",
 	"elect: unclean by configuration",
 	"elect: another in-sync replica",
+	"elect: an unresponsive broker is fenced before its session expires",
 	"admin: directory move completed",
 	"faults: clock step", "faults: empty disk", "faults: remote store", "admin: voter removed", "admin: reassignment",
 	"transactions: committed, version 1", "transactions: committed, version 2", "transactions: producer fenced",

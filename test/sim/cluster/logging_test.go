@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/controller"
 )
 
 // lines is the trace: the log lines of all nodes, clients and faults.
@@ -60,6 +62,7 @@ func (h *lineHandler) Enabled(_ context.Context, level slog.Level) bool {
 
 // counted has the rows of coverage for the causes and reasons in log lines.
 var counted = map[string]string{
+	controller.CauseUnresponsive:                 "elect: an unresponsive broker is fenced before its session expires",
 	"segment-repaired":                           "scrub: segments repaired",
 	"the earlier records are in the remote tier": "tier: replicas rebuilt",
 	"continuing at the end of the remote log":    "tier: leaders that continued the remote log",
