@@ -48,10 +48,11 @@ type leaderEndpoint struct {
 	o      FollowOptions
 
 	conn    *wire.Conn
-	session int32 // 0: none yet
-	epoch   int32 // session epoch of the next request
-	sent    map[kafka.TopicIDPartition]replica.FollowQuery
-	buf     []byte // response buffer, reused across fetches
+	session int32                 // 0: none yet
+	epoch   int32                 // session epoch of the next request
+	sent    []replica.FollowQuery // the positions that the session has
+	turn    int                   // counts full fetches
+	buf     []byte                // response buffer, reused across fetches
 	denied  denialLog
 }
 
@@ -211,13 +212,8 @@ func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.Fet
 	if l.epoch <= 0 {
 		l.epoch = 1
 	}
-	sent := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(requested))
-	for _, q := range requested {
-		key := kafka.TopicIDPartition{TopicID: q.TopicID, Partition: q.Partition}
-		sent[key] = q
-		if before, ok := l.sent[key]; ok && before == q {
-			continue
-		}
+	changed, gone := l.changes(requested)
+	for _, q := range changed {
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].TopicID != [16]byte(q.TopicID) {
 			t := kmsg.NewFetchRequestTopic()
 			t.Topic, t.TopicID = q.Topic, q.TopicID
@@ -230,26 +226,56 @@ func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.Fet
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
 	}
-	var gone []kafka.TopicIDPartition
-	for key := range l.sent {
-		if _, ok := sent[key]; !ok {
-			gone = append(gone, key)
-		}
-	}
-	slices.SortFunc(gone, func(a, b kafka.TopicIDPartition) int {
-		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
-	})
-	for _, key := range gone {
-		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.TopicID) {
+	for _, q := range gone {
+		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(q.TopicID) {
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = l.sent[key].Topic, key.TopicID
+			t.Topic, t.TopicID = q.Topic, q.TopicID
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		t := &req.ForgottenTopics[len(req.ForgottenTopics)-1]
-		t.Partitions = append(t.Partitions, key.Partition)
+		t.Partitions = append(t.Partitions, q.Partition)
 	}
-	l.sent = sent
 	return req
+}
+
+// changes returns how requested differs from the session, which it then replaces.
+func (l *leaderEndpoint) changes(requested []replica.FollowQuery) (changed, gone []replica.FollowQuery) {
+	if len(l.sent) == 0 && len(requested) > 0 {
+		// Without a session the leader reads in request order, so the first partitions could fill every response.
+		first := l.turn % len(requested)
+		l.turn, l.sent = l.turn+1, slices.Clone(requested)
+		return slices.Concat(requested[first:], requested[:first]), nil
+	}
+	same := 0 // usually all: the fetcher keeps the order of its partitions
+	for ; same < min(len(l.sent), len(requested)); same++ {
+		was, q := &l.sent[same], &requested[same]
+		if was.Partition != q.Partition || was.TopicID != q.TopicID {
+			break
+		}
+		if was.FollowPosition != q.FollowPosition || was.LogStart != q.LogStart {
+			*was, changed = *q, append(changed, *q)
+		}
+	}
+	key := func(q replica.FollowQuery) kafka.TopicIDPartition {
+		return kafka.TopicIDPartition{TopicID: q.TopicID, Partition: q.Partition}
+	}
+	rest := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(l.sent)-same)
+	for _, q := range l.sent[same:] {
+		rest[key(q)] = q
+	}
+	for _, q := range requested[same:] {
+		if was, ok := rest[key(q)]; !ok || was != q {
+			changed = append(changed, q)
+		}
+		delete(rest, key(q))
+	}
+	for _, q := range l.sent[same:] {
+		if _, ok := rest[key(q)]; ok {
+			gone = append(gone, q)
+		}
+	}
+	l.sent = append(l.sent[:same], requested[same:]...)
+	return changed, gone
 }
 
 // Offset implements replica.Leader.

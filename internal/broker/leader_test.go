@@ -1,6 +1,9 @@
 package broker
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -47,4 +50,42 @@ func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 		t.Fatal(err)
 	}
 	ask(0, 0, 1)
+}
+
+func TestAFetchSendsOnlyTheChangesOfItsSession(t *testing.T) {
+	t.Parallel()
+	l := &leaderEndpoint{}
+	for _, step := range []struct {
+		offsets map[int32]int64 // by partition; nil starts a new session with partitions 0 to 2
+		want    string          // changed and forgotten partitions
+	}{
+		{nil, "[0 1 2] []"},
+		{map[int32]int64{0: 0, 1: 0, 2: 0}, "[] []"},
+		{map[int32]int64{0: 0, 1: 5, 2: 0}, "[1] []"},
+		{map[int32]int64{0: 0, 1: 5, 2: 0}, "[] []"},
+		{map[int32]int64{0: 7, 2: 0, 3: 0}, "[0 3] [1]"},
+		{map[int32]int64{0: 7, 1: 5, 2: 1}, "[1 2] [3]"},
+		{nil, "[1 2 0] []"}, // full fetches take turns at the first partition
+	} {
+		if step.offsets == nil {
+			step.offsets = map[int32]int64{0: 0, 1: 0, 2: 0}
+			l.resetSession()
+		}
+		var requested []replica.FollowQuery
+		for _, partition := range slices.Sorted(maps.Keys(step.offsets)) {
+			q := replica.FollowQuery{Partition: partition}
+			q.FetchOffset = step.offsets[partition]
+			requested = append(requested, q)
+		}
+		ids := func(all []replica.FollowQuery) (ids []int32) {
+			for _, q := range all {
+				ids = append(ids, q.Partition)
+			}
+			return ids
+		}
+		changed, gone := l.changes(requested)
+		if got := fmt.Sprint(ids(changed), ids(gone)); got != step.want {
+			t.Errorf("offsets %v: got %s, want %s", step.offsets, got, step.want)
+		}
+	}
 }

@@ -124,11 +124,11 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	}
 	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
 	p.roleMu.RUnlock()
+	p.wakeWaiters() // the log start offset may have moved despite an error
 	if err != nil {
 		return 0, p.failedIO(err)
 	}
 	p.pokeTier()
-	p.wakeWaiters()
 	return offset, nil
 }
 

@@ -14,6 +14,7 @@
 // goroutine per directory move, the log cleaner and a scheduler.
 //
 // The lock order is Manager.applying, Partition.roleMu, Partition.mu, then the log's locks. Separately,
-// Manager.applying precedes fetchers.mu, which precedes fetcher.mu, and DelayedProduce.mu precedes watchList.mu.
-// Manager.mu and watchList.mu are leaf locks. Waiters are woken with no partition or watch list lock held.
+// Manager.applying precedes fetchers.mu, which precedes fetcher.mu, and DelayedProduce.mu and
+// IdlePartitions.mu precede watchList.mu. Manager.mu and watchList.mu are leaf locks. Waiters are woken with no
+// partition or watch list lock held.
 package replica

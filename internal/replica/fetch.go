@@ -37,6 +37,8 @@ type FetchRequest struct {
 	RackID             string // of a consumer, "" unknown
 	Client             uint64 // identifies the connection; see tier.Query
 	Partitions         []FetchPartition
+	// Idle, unless nil, belongs to a follower's fetch session, and Partitions has only the active ones.
+	Idle *IdlePartitions
 }
 
 // followerFetchVersion is the first version of Fetch in which consumers know how to read from a follower (KIP-392).
@@ -65,6 +67,7 @@ type FetchedPartition struct {
 
 	view      *log.View
 	remote    *tier.Records // holds Records if they are remote
+	trimmed   int           // bytes of a partial batch that were removed from Records; they count towards the limits
 	pending   bool          // the remote records are not available yet
 	throttled bool          // the leader replication quota applies
 	held      bool          // the quota withheld records
@@ -75,6 +78,9 @@ type FetchedPartition struct {
 type FetchResult struct {
 	Partitions []FetchedPartition
 	Waited     time.Duration // time spent waiting for records
+	// Interrupted is set if the wait ended because an idle partition has become active. The caller must discard the result
+	// and fetch again with that partition.
+	Interrupted bool
 }
 
 // Release releases the log views, invalidating Records. It is idempotent.
@@ -92,10 +98,10 @@ func (r *FetchResult) Release() {
 	}
 }
 
-// bytes returns the total size of the records.
+// bytes returns the total size of the records before trimming.
 func (r *FetchResult) bytes() (n int) {
 	for i := range r.Partitions {
-		n += r.Partitions[i].Records.Length
+		n += r.Partitions[i].Records.Length + r.Partitions[i].trimmed
 	}
 	return n
 }
@@ -105,6 +111,12 @@ func (r *FetchResult) bytes() (n int) {
 // while waiting.
 func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	res := m.fetch(ctx, req)
+	if res.Interrupted {
+		return res
+	}
+	if req.Idle != nil {
+		m.markIdle(&req, res)
+	}
 	m.countFetch(res, req.ReplicaID < 0)
 	return res
 }
@@ -146,7 +158,7 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 		req.MaxWait = max(req.MaxWait, m.o.Tier.Settings().FetchWait)
 	}
 	deadline := began.Add(req.MaxWait)
-	if done || req.MaxWait <= 0 || len(req.Partitions) == 0 || !m.purgatory.enter() {
+	if done || req.MaxWait <= 0 || len(req.Partitions) == 0 && req.Idle == nil || !m.purgatory.enter() {
 		return res
 	}
 	defer m.purgatory.leave()
@@ -160,6 +172,10 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	}()
 	timer := time.NewTimer(until(m.now(), deadline))
 	defer timer.Stop()
+	var activated signal
+	if req.Idle != nil {
+		activated = req.Idle.woken
+	}
 	for expired := false; ; {
 		// Read after registering the watches and after each wakeup, so that no append is missed.
 		res.Release()
@@ -174,11 +190,15 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 		case <-res.remoteTimer():
 		case <-timer.C:
 			expired = true
+		case <-activated:
+			res.Interrupted = true
 		case <-ctx.Done():
 			res.Waited += m.now().Sub(began)
 			return res
 		}
-		res.Waited += m.now().Sub(began)
+		if res.Waited += m.now().Sub(began); res.Interrupted {
+			return res
+		}
 	}
 }
 
@@ -228,7 +248,7 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 		m.readPartition(req, &req.Partitions[i], out, left, minOne, now)
 		if out.Records.Length > 0 {
 			minOne = false
-			left = max(0, left-out.Records.Length)
+			left = max(0, left-out.Records.Length-out.trimmed)
 		}
 		if out.Err != nil || out.HasDiverging || out.PreferredReadReplica >= 0 ||
 			out.remote != nil && out.Records.Length > 0 { // waiting would not add remote records
@@ -328,6 +348,8 @@ func (p *Partition) read(
 				}
 				return err
 			}
+			whole := out.Records.Trimmed()
+			out.Records, out.trimmed = whole, out.Records.Length-whole.Length
 		}
 		if req.Isolation == core.ReadCommitted && !q.IsReplica() {
 			if out.AbortedTxns, err = aborted(v, offset, out.Records); err != nil {

@@ -160,8 +160,25 @@ type fetcher struct {
 	wake          chan struct{} // signalled when parts changes
 	interval      time.Duration // backoff after the last failed request
 	lastError     string        // last logged request error
-	rotation      int           // index of the first partition in the next request
 	lastInterrupt time.Time     // when a fetch was last interrupted
+	replan        bool          // parts, or the state of one, has changed since plan was made
+
+	plan fetchPlan // used by the fetcher's goroutine only
+}
+
+// replanInterval is the longest time for which a fetchPlan is used. Only the fetcher moves a follower's log end, but
+// retention moves its start.
+const replanInterval = 5 * time.Second
+
+// fetchPlan holds the partitions to fetch. Between rounds only the queries of those in the response are updated, so
+// that idle partitions cost little.
+type fetchPlan struct {
+	queries []FollowQuery
+	targets []fetchTarget // parallel to queries
+	index   map[kafka.TopicIDPartition]int
+	touched []int     // positions whose query is out of date, and whose log may await a flush
+	next    time.Time // when the first delayed partition is due; zero if none
+	made    time.Time
 }
 
 // fetchState is a fetcher's state for one partition.
@@ -190,7 +207,13 @@ func (f *fetcher) remove(p *Partition) {
 	f.notify()
 }
 
+// notify ends the wait of the fetcher after a change of its partitions. The caller holds mu.
 func (f *fetcher) notify() {
+	f.replan = true
+	f.wakeUp()
+}
+
+func (f *fetcher) wakeUp() {
 	select {
 	case f.wake <- struct{}{}:
 	default:
@@ -220,67 +243,77 @@ type fetchTarget struct {
 	s *fetchState
 }
 
-// queries returns the partitions to fetch now, and the time at which the next delayed one is due (zero if none).
-func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []fetchTarget, next time.Time) {
+// updatePlan brings f.plan up to date.
+func (f *fetcher) updatePlan(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	select {
 	case <-f.wake: // this request covers any added partitions
 	default:
 	}
-	held := f.m.followerRate.pause(now)
+	plan, held := &f.plan, f.m.followerRate.pause(now)
+	age := now.Sub(plan.made)
+	current := !f.replan && held == 0 && plan.next.IsZero() && age >= 0 && age < replanInterval && len(plan.queries) > 0
+	for _, i := range plan.touched {
+		if current {
+			plan.queries[i], current = plan.targets[i].p.followQuery(f.key.leader)
+		}
+	}
+	if !current {
+		f.plan, f.replan = f.newPlan(now, held), false
+	}
+}
+
+// newPlan examines all partitions. held is the delay that the replication quota imposes. The caller holds mu.
+func (f *fetcher) newPlan(now time.Time, held time.Duration) fetchPlan {
+	plan := fetchPlan{made: now, index: make(map[kafka.TopicIDPartition]int, len(f.parts))}
+	delay := func(until time.Time) {
+		if plan.next.IsZero() || until.Before(plan.next) {
+			plan.next = until
+		}
+	}
+	due := make([]fetchTarget, 0, len(f.parts))
 	for p, s := range f.parts {
 		switch {
 		case s.stopped, s.rebuilding:
 		case held > 0 && !s.inSync && p.followerThrottled.Load() && !s.until.After(now.Add(held)):
-			if due := now.Add(held); next.IsZero() || due.Before(next) {
-				next = due
-			}
+			delay(now.Add(held))
 		case s.until.After(now):
-			if next.IsZero() || s.until.Before(next) {
-				next = s.until
-			}
+			delay(s.until)
 		default:
-			of = append(of, fetchTarget{p, s})
+			due = append(due, fetchTarget{p, s})
 		}
 	}
-	slices.SortFunc(of, func(a, b fetchTarget) int {
-		return comparePartitions(a.p, b.p)
-	})
-	if n := len(of); n > 0 {
-		// Rotate the order so that the first partitions cannot starve the rest by filling every response.
-		f.rotation %= n
-		of = append(of[f.rotation:n:n], of[:f.rotation]...)
-	}
-	kept := of[:0]
-	for _, a := range of {
+	slices.SortFunc(due, func(a, b fetchTarget) int { return comparePartitions(a.p, b.p) })
+	plan.targets, plan.queries = due[:0], make([]FollowQuery, 0, len(due))
+	for _, a := range due {
 		if q, ok := a.p.followQuery(f.key.leader); ok {
-			qs = append(qs, q)
-			kept = append(kept, a)
+			plan.index[a.p.key()], plan.touched = len(plan.queries), append(plan.touched, len(plan.queries))
+			plan.queries, plan.targets = append(plan.queries, q), append(plan.targets, a)
 		}
 	}
-	return qs, kept, next
+	return plan
 }
 
 // round sends one fetch and processes the response. It returns false if there was nothing to fetch.
 func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
-	now := f.m.now()
-	qs, of, next := f.queries(now)
-	if len(qs) == 0 {
+	f.updatePlan(f.m.now())
+	next := f.plan.next
+	if len(f.plan.queries) == 0 {
 		f.idle(ctx, next)
 		return false
 	}
-	if awaitFlushes(ctx, of) {
+	if f.plan.awaitFlushes(ctx) {
 		return true // a flush may have failed, or a role changed
 	}
-	f.rotation++
+	f.plan.touched = nil
 	fetching, interrupt := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		f.interruptOnChange(fetching, interrupt, next)
 	}()
-	responses, err := leader.Fetch(fetching, qs)
+	responses, err := leader.Fetch(fetching, f.plan.queries)
 	interrupted := fetching.Err() != nil
 	interrupt()
 	<-done
@@ -291,7 +324,7 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 		return true
 	}
 	f.interval, f.lastError = 0, ""
-	f.processResponse(ctx, leader, qs, of, responses)
+	f.processResponse(ctx, leader, responses)
 	return true
 }
 
@@ -332,7 +365,7 @@ func (f *fetcher) interruptOnChange(ctx context.Context, interrupt func(), next 
 	defer pause.Stop()
 	select {
 	case <-ctx.Done():
-		f.notify()
+		f.wakeUp()
 	case <-pause.C:
 		f.lastInterrupt = time.Now()
 		interrupt()
@@ -353,13 +386,8 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 }
 
 // processResponse applies a fetch response to each partition.
-func (f *fetcher) processResponse(
-	ctx context.Context, leader Leader, qs []FollowQuery, of []fetchTarget, responses []Followed,
-) {
-	index := make(map[kafka.TopicIDPartition]int, len(qs))
-	for i := range qs {
-		index[kafka.TopicIDPartition{TopicID: qs[i].TopicID, Partition: qs[i].Partition}] = i
-	}
+func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses []Followed) {
+	plan, seen := &f.plan, make(map[int]bool, len(responses))
 	type partitionResult struct {
 		fetchTarget
 		q    *FollowQuery
@@ -372,13 +400,12 @@ func (f *fetcher) processResponse(
 	var syncing []*partitionResult // these start a leader epoch, which needs an fsync
 	for i := range responses {
 		a := &responses[i]
-		key := kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}
-		k, ok := index[key]
-		if !ok {
+		k, ok := plan.index[kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}]
+		if !ok || seen[k] { // ignore duplicates, so that each log has one writer
 			continue
 		}
-		delete(index, key) // ignore duplicates, so that each log has one writer
-		all = append(all, partitionResult{fetchTarget: of[k], q: &qs[k], a: a})
+		seen[k], plan.touched = true, append(plan.touched, k)
+		all = append(all, partitionResult{fetchTarget: plan.targets[k], q: &plan.queries[k], a: a})
 		if t := &all[len(all)-1]; len(a.Records) > 0 && !t.s.triedSkip && t.p.maySkipUploaded() {
 			t.step = core.FollowTiered
 		} else if len(a.Records) >= record.HeaderSize &&
@@ -418,11 +445,11 @@ func (f *fetcher) setInSync(s *fetchState, inSync bool) {
 
 // awaitFlushes waits for the flushes that flush.messages requires, because the next fetch offset acknowledges all
 // appended records, including those from an earlier leader. The flushes run in parallel.
-func awaitFlushes(ctx context.Context, of []fetchTarget) (waited bool) {
+func (plan *fetchPlan) awaitFlushes(ctx context.Context) (waited bool) {
 	var all []*Partition
-	for _, a := range of {
-		if a.p.followerFlushPending() {
-			all = append(all, a.p)
+	for _, i := range plan.touched {
+		if p := plan.targets[i].p; p.followerFlushPending() {
+			all = append(all, p)
 		}
 	}
 	if len(all) == 0 {
@@ -471,6 +498,7 @@ func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
 		s.pause, s.until, s.lastError = 0, time.Time{}, ""
 		return
 	}
+	f.replan = true
 	reason := "unknown"
 	if err != nil {
 		reason = err.Error()

@@ -11,8 +11,9 @@ import (
 // Leader is a source of replication, like Kafka's LeaderEndPoint: a remote leader or, for a future replica, the local
 // replica in any role. It is used by one goroutine. Implementations translate protocol errors to those of package core.
 type Leader interface {
-	// Fetch long-polls for records at the given positions, in order. Unchanged partitions may be omitted. The error
-	// applies to the whole request. Records are valid until the next call. Canceling ctx abandons the request.
+	// Fetch long-polls for records at the given positions, which it must not retain. Repeated calls must not starve
+	// any partition. Unchanged partitions may be omitted. The error applies to the whole request. Records are valid until
+	// the next call. Canceling ctx abandons the request.
 	Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error)
 	// Offset returns the offset and epoch for LatestTimestamp, EarliestTimestamp, EarliestLocalTimestamp or
 	// EarliestPendingUploadTimestamp. Either may be -1 (unknown).

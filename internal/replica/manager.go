@@ -316,7 +316,7 @@ func (m *Manager) add(p *Partition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.byName[kafka.TopicPartition{Topic: p.topic, Partition: p.id}] = p
-	m.byID[kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id}] = p
+	m.byID[p.key()] = p
 	delete(m.unopened, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
 }
 
@@ -324,7 +324,7 @@ func (m *Manager) remove(p *Partition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.byName, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
-	delete(m.byID, kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id})
+	delete(m.byID, p.key())
 }
 
 // Close fails pending requests, writes the checkpoints, closes the logs and writes the clean shutdown marker with

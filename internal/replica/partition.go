@@ -88,6 +88,10 @@ func (p *Partition) ID() int32 { return p.id }
 // TopicID returns the ID of the topic that the log belongs to.
 func (p *Partition) TopicID() kafka.UUID { return p.topicID }
 
+func (p *Partition) key() kafka.TopicIDPartition {
+	return kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id}
+}
+
 // Role returns the current role, which is immutable.
 func (p *Partition) Role() *core.Role { return p.role.Load() }
 

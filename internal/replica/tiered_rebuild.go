@@ -99,7 +99,7 @@ func (p *Partition) maySkipUploaded() bool {
 func (f *fetcher) rebuild(ctx context.Context, a fetchTarget, q FollowQuery) {
 	skip := a.p.maySkipUploaded()
 	f.mu.Lock()
-	a.s.rebuilding, a.s.triedSkip = true, true
+	a.s.rebuilding, a.s.triedSkip, f.replan = true, true, true
 	f.mu.Unlock()
 	f.m.fetchers.running.Go(func() {
 		step, err := f.m.fetchers.rebuildFollower(ctx, f.key.leader, a.p, q, skip)

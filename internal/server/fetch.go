@@ -88,22 +88,28 @@ func isRepair(r *network.Request, req *kmsg.FetchRequest) bool {
 func (a *brokerAPI) fetch(
 	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext,
 ) (release func()) {
-	targets, rejected := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
 		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
-		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID, Partitions: targets,
-	}
-	if len(rejected) > 0 {
-		query.MaxWait = 0 // return errors without waiting for other partitions
+		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID, Idle: session.idle(),
 	}
 	ctx := r.Context()
 	r.StartClock()
-	result := a.Replicas.Fetch(ctx, query)
-	r.DiscountWait(result.Waited)
-	a.fetchResponse(r, req, resp, session, rejected, result)
-	return result.Release
+	for {
+		var rejected map[int]error
+		if query.Partitions, rejected = a.admitFetch(r, req, session); len(rejected) > 0 {
+			query.MaxWait = 0 // return errors without waiting for other partitions
+		}
+		result := a.Replicas.Fetch(ctx, query)
+		r.DiscountWait(result.Waited)
+		if !result.Interrupted {
+			a.fetchResponse(r, req, resp, session, rejected, result)
+			return result.Release
+		}
+		query.MaxWait -= result.Waited
+		session.addActivated()
+	}
 }
 
 func sessionErrorCode(err error) int16 {

@@ -1,14 +1,17 @@
 package server
 
 import (
+	"cmp"
 	"container/list"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -64,19 +67,23 @@ type fetchSession struct {
 	byID     bool // topics are named by id
 	created  time.Time
 	lastUsed time.Time
-	size     int // partition count, for eviction
-	held     int // bytes charged to fetchSessions.memory
+	size     int                     // partition count, for eviction
+	held     int                     // bytes charged to fetchSessions.memory
+	idle     *replica.IdlePartitions // nil unless a follower names topics by id
 
 	mu         sync.Mutex // guards the fields below; taken before fetchSessions.mu
 	epoch      int32      // expected in the next request
 	memory     int        // estimated bytes of the partitions
-	order      *list.List
-	partitions map[fetchKey]*list.Element
+	order      *list.List // of the *sessionPartition that are not idle; nearly sorted by turn
+	turns      uint64
+	partitions map[fetchKey]*sessionPartition
 }
 
 type sessionPartition struct {
 	target fetchTarget
 	sent   sentState
+	place  *list.Element // in fetchSession.order; nil while idle
+	turn   uint64        // value of fetchSession.turns when it last moved to the end
 }
 
 // partitionMemory estimates the bytes per session partition, excluding the topic name.
@@ -196,7 +203,10 @@ func (c *fetchSessions) create(targets []fetchTarget, from fetcher, byID bool) *
 	}
 	s := &fetchSession{
 		fetcher: from, byID: byID, epoch: 1, size: len(targets),
-		order: list.New(), partitions: make(map[fetchKey]*list.Element, len(targets)),
+		order: list.New(), partitions: make(map[fetchKey]*sessionPartition, len(targets)),
+	}
+	if from.follower && byID {
+		s.idle = replica.NewIdlePartitions()
 	}
 	for _, t := range targets {
 		s.put(t)
@@ -292,6 +302,7 @@ func (c *fetchSessions) resume(req *kmsg.FetchRequest, from fetcher, byID bool) 
 	case s.byID != byID:
 		return nil, errSessionTopicID
 	}
+	s.applyIdleChanges()
 	for _, t := range targetsOf(req, byID) {
 		s.put(t)
 	}
@@ -306,14 +317,14 @@ func (c *fetchSessions) resume(req *kmsg.FetchRequest, from fetcher, byID bool) 
 		}
 	}
 	ctx := &fetchContext{fetcher: from, targets: s.targets(), session: s, incremental: true, sessionID: s.id}
-	if len(ctx.targets) == 0 {
+	if len(s.partitions) == 0 {
 		c.close(s.id, from)
 		return &fetchContext{}, nil
 	}
 	if s.epoch++; s.epoch <= 0 {
 		s.epoch = 1
 	}
-	if !c.resize(s, len(ctx.targets)) {
+	if !c.resize(s, len(s.partitions)) {
 		return nil, errSessionNotFound // the fetcher falls back to a full fetch
 	}
 	return ctx, nil
@@ -327,8 +338,45 @@ func (c *fetchContext) setTopicName(t *fetchTarget, name string) {
 	}
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
-	if e := c.session.partitions[t.fetchKey]; e != nil {
-		e.Value.(*sessionPartition).target.name = name
+	if p := c.session.partitions[t.fetchKey]; p != nil {
+		p.target.name = name
+	}
+}
+
+// idle returns the idle partitions of an incremental fetch, or nil. A full fetch must respond for every partition.
+func (c *fetchContext) idle() *replica.IdlePartitions {
+	if !c.incremental {
+		return nil
+	}
+	return c.session.idle
+}
+
+// addActivated adds the partitions that are no longer idle to the targets.
+func (c *fetchContext) addActivated() {
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	c.session.applyIdleChanges()
+	c.targets = c.session.targets()
+}
+
+func (s *fetchSession) applyIdleChanges() {
+	if s.idle == nil {
+		return
+	}
+	for _, change := range s.idle.TakeChanges() {
+		if p := s.partitions[fetchKey{topicID: change.Partition.TopicID, partition: change.Partition.Partition}]; p != nil {
+			s.setIdle(p, change.Idle)
+		}
+	}
+}
+
+func (s *fetchSession) setIdle(p *sessionPartition, idle bool) {
+	switch {
+	case idle && p.place != nil:
+		s.order.Remove(p.place)
+		p.place = nil
+	case !idle && p.place == nil:
+		p.place = s.order.PushBack(p)
 	}
 }
 
@@ -351,8 +399,8 @@ func (c *fetchSessions) resize(s *fetchSession, size int) bool {
 
 // put adds a partition or updates its fetch position. An update keeps the sent state for consumers only.
 func (s *fetchSession) put(t fetchTarget) {
-	if e := s.partitions[t.fetchKey]; e != nil {
-		known := e.Value.(*sessionPartition)
+	if known := s.partitions[t.fetchKey]; known != nil {
+		s.setIdle(known, false)
 		t.name = known.target.name
 		known.target = t
 		if s.follower {
@@ -360,22 +408,32 @@ func (s *fetchSession) put(t fetchTarget) {
 		}
 		return
 	}
-	s.partitions[t.fetchKey] = s.order.PushBack(&sessionPartition{target: t, sent: neverSent})
+	s.turns++
+	p := &sessionPartition{target: t, sent: neverSent, turn: s.turns}
+	s.partitions[t.fetchKey] = p
+	s.setIdle(p, false)
 	s.memory += partitionMemory + len(t.topic)
 }
 
 func (s *fetchSession) forget(key fetchKey) {
-	if e := s.partitions[key]; e != nil {
-		s.order.Remove(e)
+	if p := s.partitions[key]; p != nil {
+		s.setIdle(p, true)
 		delete(s.partitions, key)
 		s.memory -= partitionMemory + len(key.topic)
 	}
 }
 
+// targets returns the partitions that are not idle. One that was idle has kept its turn, so that its records do not wait
+// behind all the partitions on which a follower is catching up.
 func (s *fetchSession) targets() []fetchTarget {
-	targets := make([]fetchTarget, 0, s.order.Len())
+	active := make([]*sessionPartition, 0, s.order.Len())
 	for e := s.order.Front(); e != nil; e = e.Next() {
-		targets = append(targets, e.Value.(*sessionPartition).target)
+		active = append(active, e.Value.(*sessionPartition))
+	}
+	slices.SortFunc(active, func(a, b *sessionPartition) int { return cmp.Compare(a.turn, b.turn) })
+	targets := make([]fetchTarget, len(active))
+	for i, p := range active {
+		targets[i] = p.target
 	}
 	return targets
 }
@@ -399,19 +457,20 @@ func (ctx *fetchContext) include(f fetched) bool {
 	s := ctx.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.partitions[f.key]
-	if e == nil {
+	p := s.partitions[f.key]
+	if p == nil {
 		return !ctx.incremental // removed concurrently
 	}
-	p := e.Value.(*sessionPartition)
 	next := sentState{highWatermark: f.highWatermark, logStartOffset: f.logStartOffset, failed: f.failed}
 	changed := !ctx.incremental || f.bytes > 0 || f.failed || f.redirected || next != p.sent
 	if !changed {
 		return false
 	}
 	p.sent = next
-	if f.bytes > 0 {
-		s.order.MoveToBack(e)
+	if f.bytes > 0 && p.place != nil {
+		s.turns++
+		p.turn = s.turns
+		s.order.MoveToBack(p.place)
 	}
 	return true
 }

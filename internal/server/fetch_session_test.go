@@ -230,3 +230,33 @@ func TestSessionBelongsToThePrincipalThatCreatedIt(t *testing.T) {
 		t.Errorf("another principal closed or advanced the session: %v", err)
 	}
 }
+
+func TestAFollowersSessionSkipsIdlePartitionsUntilItSendsThemAgain(t *testing.T) {
+	t.Parallel()
+	c := newFetchSessions(1, 1<<20, time.Now)
+	id := open(t, c, 2, 2)
+	s := c.sessions[id]
+	for _, p := range s.partitions {
+		s.setIdle(p, true)
+	}
+	for epoch, sent := range []int{0, 1} {
+		ctx, err := beginFetch(c, sessionRequest(id, int32(epoch+1), 2, sent))
+		if err != nil || ctx.sessionID != id || len(ctx.targets) != sent || c.size(id) != 2 || ctx.idle() == nil {
+			t.Fatalf("with %d partitions sent: %+v, %v", sent, ctx, err)
+		}
+	}
+}
+
+func TestAnIdlePartitionKeepsItsTurn(t *testing.T) {
+	t.Parallel()
+	c := newFetchSessions(1, 1<<20, time.Now)
+	s := c.sessions[open(t, c, 2, 3)]
+	ctx := &fetchContext{session: s, incremental: true, targets: s.targets()}
+	quiet := s.partitions[ctx.targets[1].fetchKey]
+	s.setIdle(quiet, true)
+	ctx.include(fetched{key: ctx.targets[0].fetchKey, bytes: 1})
+	s.setIdle(quiet, false)
+	if got := s.targets(); got[0].partition != 1 || got[1].partition != 2 || got[2].partition != 0 {
+		t.Errorf("targets %v, want partitions 1, 2 and 0", got)
+	}
+}

@@ -1,0 +1,115 @@
+package replica
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// idleFixture is a leader whose followers 2 and 3 have its one record.
+type idleFixture struct {
+	*node
+	idle *IdlePartitions // of broker 2
+}
+
+func newIdleFixture(t *testing.T) *idleFixture {
+	f := &idleFixture{newNode(t, func(o *Options) { o.ReplicaLagMax = 8 * time.Second }), NewIdlePartitions()}
+	f.register(1, 2, 3)
+	f.create("t", 1, 1, 2, 3)
+	f.produceAcks("t", 1, stamped(1, 0))
+	f.follow(3, 1, nil)
+	f.follow(2, 1, nil)
+	return f
+}
+
+func (f *idleFixture) follow(id int32, offset int64, idle *IdlePartitions) {
+	req := consume(offset, -1, 0)
+	req.ReplicaID, req.Idle = id, idle
+	f.m.Fetch(f.t.Context(), req).Release()
+}
+
+// changes returns whether the partition became idle, for each change since the last call.
+func (f *idleFixture) changes() string {
+	var all []bool
+	for _, c := range f.idle.TakeChanges() {
+		all = append(all, c.Idle)
+	}
+	return fmt.Sprint(all)
+}
+
+func TestAPartitionIsIdleOnlyForAnInSyncFollowerThatHasEverything(t *testing.T) {
+	for name, c := range map[string]struct {
+		before func(f *idleFixture) (offset int64)
+		want   string
+	}{
+		"caught up": {func(*idleFixture) int64 { return 1 }, "[true]"},
+		"behind":    {func(f *idleFixture) int64 { f.produceAcks("t", 1, stamped(1, 0)); return 1 }, "[]"},
+		"ahead of the high watermark": {
+			func(f *idleFixture) int64 { f.produceAcks("t", 1, stamped(1, 0)); return 2 }, "[]",
+		},
+		"out of sync":  {func(f *idleFixture) int64 { f.setISR("t", 1, 3); return 1 }, "[]"},
+		"fenced epoch": {func(f *idleFixture) int64 { f.elect("t", 1); return 1 }, "[]"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newIdleFixture(t)
+			f.follow(2, c.before(f), f.idle)
+			if got := f.changes(); got != c.want {
+				t.Errorf("%s: changes %s, want %s", name, got, c.want)
+			}
+		})
+	}
+}
+
+func TestAnIdlePartitionInterruptsAWaitingFetchWhenItChanges(t *testing.T) {
+	for name, c := range map[string]struct {
+		event func(f *idleFixture)
+		after time.Duration
+	}{
+		"append":                   {func(f *idleFixture) { f.produceAcks("t", 1, stamped(1, 0)) }, 0},
+		"ISR change":               {func(f *idleFixture) { f.setISR("t", 1, 3) }, 0},
+		"leader epoch":             {func(f *idleFixture) { f.elect("t", 1) }, 0},
+		"deletion":                 {func(f *idleFixture) { f.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")}) }, 0},
+		"nothing":                  {func(*idleFixture) {}, time.Second}, // an eighth of the lag limit
+		"another follower's fetch": {func(f *idleFixture) { f.follow(3, 1, nil) }, time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newIdleFixture(t)
+			p := f.partition("t")
+			f.follow(2, 1, f.idle)
+			f.changes()
+			result := make(chan *FetchResult)
+			go func() {
+				result <- f.m.Fetch(t.Context(), FetchRequest{
+					ReplicaID: 2, MinBytes: 1, MaxBytes: 1, MaxWait: time.Minute, Idle: f.idle,
+				})
+			}()
+			synctest.Wait()
+			c.event(f)
+			if res := <-result; !res.Interrupted || res.Waited != c.after || f.changes() != "[false]" || !p.wait.empty() {
+				t.Errorf("%s: interrupted %v after %v, want %v; watch removed: %v", name, res.Interrupted, res.Waited,
+					c.after, p.wait.empty())
+			}
+		})
+	}
+}
+
+func TestATrimmedBatchCountsTowardsMinBytes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		n.create("t", 1)
+		size := len(stamped(5000, 0))
+		for range 3 {
+			n.produce("t", stamped(5000, 0))
+		}
+		req := consume(0, -1, -1)
+		req.MinBytes, req.MaxBytes, req.MaxWait = 3*size-1, 3*size-1, time.Minute
+		res := n.m.Fetch(t.Context(), req)
+		defer res.Release()
+		if got := res.Partitions[0].Records.Length; got != 2*size || res.Waited > 0 {
+			t.Errorf("%d bytes after %v, want two batches of %d at once", got, res.Waited, size)
+		}
+	})
+}
