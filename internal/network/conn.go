@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,8 +40,8 @@ var (
 	errShutdown   = errors.New("server is shutting down")
 )
 
-// conn is one client connection, served by two goroutines. The reader admits and decodes requests, runs Produce
-// handlers, and queues requests in order. The responder runs all other handlers and writes the responses.
+// conn is one client connection. Its reader goroutine admits and decodes requests, runs Produce handlers, and queues
+// requests in order. A responder runs all other handlers and writes the responses; an idle connection has none.
 //
 // Only consecutive Produce requests overlap; any other request is admitted when nothing is in flight. The reader
 // responds directly to a Produce that completes at once with no request ahead of it. A request that waits for admission
@@ -80,10 +81,12 @@ type conn struct {
 
 	throttle connThrottle
 
-	queue chan *Request
-	out   []byte // responses buffered by the reader
+	out       []byte // responses buffered by the reader
+	responder sync.WaitGroup
 
 	mu          sync.Mutex // guards the fields below; never held over IO
+	queue       []*Request // at most MaxInFlight
+	responding  bool       // a responder will empty the queue
 	inFlight    int
 	held        int // bytes of bodies not yet released
 	onlyProduce bool
@@ -95,7 +98,6 @@ func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
 	c := &conn{
 		srv: s, ln: ln, nc: nc, remote: nc.RemoteAddr().String(), ip: ip, id: s.nextConn.Add(1),
 		r:        bufio.NewReaderSize(nc, smallBuffer),
-		queue:    make(chan *Request, s.opts.MaxInFlight),
 		progress: make(chan struct{}, 1), forgotten: make(chan struct{}),
 		identity: authn.Identity{Principal: security.Anonymous},
 	}
@@ -104,28 +106,25 @@ func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
 	return c
 }
 
-// serve runs the connection until it closes and both of its goroutines have exited.
+// serve runs the connection until it closes and its responder has finished.
 func (c *conn) serve() {
 	// Closing the socket interrupts blocked reads and writes.
 	stop := context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
-	var responder sync.WaitGroup
 	why := c.authenticate()
 	if why == nil {
-		responder.Go(c.respond)
 		why = c.read()
 	}
 	if err := c.flush(); err != nil {
 		why = err
 	}
-	close(c.queue)
 	if errors.Is(why, errPeerClosed) {
 		timer := time.AfterFunc(halfCloseGrace, func() { c.kill(errPeerClosed) })
-		responder.Wait()
+		c.responder.Wait()
 		timer.Stop()
 	} else {
 		c.endQueued(why)
 	}
-	responder.Wait()
+	c.responder.Wait()
 	if cause := context.Cause(c.ctx); cause != nil {
 		why = cause
 	} else if c.tls != nil {
@@ -193,7 +192,7 @@ func (c *conn) read() error {
 			}
 		}
 		end := r.resp.closing
-		c.queue <- r // never blocks: await limits requests in flight. The responder now owns r.
+		c.enqueue(r)
 		if key == wire.KeyProduce && end != nil {
 			return end
 		}
@@ -413,10 +412,36 @@ func (c *conn) wake() {
 	}
 }
 
-// respond handles queued requests in order until the queue is closed. Once the connection has failed, it only releases
+// enqueue passes the ownership of r to the responder, and starts one if there is none.
+func (c *conn) enqueue(r *Request) {
+	c.mu.Lock()
+	c.queue = append(c.queue, r)
+	running := c.responding
+	c.responding = true
+	c.mu.Unlock()
+	if !running {
+		c.responder.Add(1)
+		c.srv.startResponder(c)
+	}
+}
+
+// dequeue returns the next request. After a nil result the caller is no longer the responder.
+func (c *conn) dequeue() *Request {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.responding = len(c.queue) > 0; !c.responding {
+		return nil
+	}
+	r := c.queue[0]
+	c.queue = slices.Delete(c.queue, 0, 1)
+	return r
+}
+
+// respond handles queued requests in order until the queue is empty. Once the connection has failed, it only releases
 // them.
 func (c *conn) respond() {
-	for r := range c.queue {
+	defer c.responder.Done()
+	for r := c.dequeue(); r != nil; r = c.dequeue() {
 		if c.ctx.Err() == nil {
 			if err := c.respondTo(r); err != nil {
 				c.kill(err)

@@ -123,6 +123,9 @@ type Server struct {
 	batches chan struct{} // one element for each batch buffer in use
 	quota   *clientQuotas
 
+	needResponder  chan *conn // unbuffered; idle responders receive from it
+	idleResponders atomic.Int32
+
 	nextConn  atomic.Uint64
 	listeners []*listener
 	accepting sync.WaitGroup
@@ -141,6 +144,7 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{
 		opts: o.withDefaults(), conns: make(map[*conn]struct{}), batches: make(chan struct{}, maxBatches),
+		needResponder: make(chan *conn),
 	}
 	s.running, s.stop = context.WithCancelCause(context.Background())
 	s.quotas = map[wire.Scope]*connectionQuota{
@@ -257,4 +261,35 @@ func (s *Server) Shutdown(ctx context.Context) error {
 
 func (s *Server) peerClosed(c *conn) {
 	s.opts.OnPeerClosed(PeerClosed{ConnID: c.id, Listener: c.ln.name, Remote: c.remote})
+}
+
+// maxIdleResponders limits the goroutines that wait for a connection to respond on. Reusing them saves growing a new
+// stack for each request.
+const maxIdleResponders = 32
+
+// startResponder runs c.respond on an idle goroutine, or on a new one.
+func (s *Server) startResponder(c *conn) {
+	select {
+	case s.needResponder <- c:
+	default:
+		s.serving.Go(func() {
+			for ; c != nil; c = s.awaitConn() {
+				c.respond()
+			}
+		})
+	}
+}
+
+// awaitConn returns the next connection that needs a responder, or nil if the caller must exit.
+func (s *Server) awaitConn() *conn {
+	defer s.idleResponders.Add(-1)
+	if s.idleResponders.Add(1) > maxIdleResponders {
+		return nil
+	}
+	select {
+	case c := <-s.needResponder:
+		return c
+	case <-s.running.Done():
+		return nil
+	}
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // connectionMemory is the part of the memory limit, in bytes, for which one connection is accepted. An idle connection
-// takes about a third of it.
+// takes about a sixth of it.
 const connectionMemory = 64 << 10
 
 // memoryBudgets are the bounds, in bytes, of the memory that clients can make a node use.
