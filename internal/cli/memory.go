@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"strings"
@@ -18,7 +19,7 @@ const (
 	// memoryFloor is the soft memory limit while the live heap is small. queued.max.request.bytes bounds live request
 	// memory, but without a limit the collector would allow as much garbage on top.
 	memoryFloor = 128 << 20
-	// memoryInterval is how often the limit is recomputed.
+	// memoryInterval is how often the limit is recomputed, and the node is checked for being idle.
 	memoryInterval = 5 * time.Second
 
 	// A node is idle if it allocates less than quietBytes per memoryInterval. An idle node returns unused heap to the
@@ -28,7 +29,7 @@ const (
 	releaseInterval = 30 * time.Second
 )
 
-// manageMemory keeps the Go runtime's soft memory limit at about twice the live heap, and at most at two thirds of
+// manageMemory keeps the Go runtime's soft memory limit at about twice the live heap and stacks, and at most at two thirds of
 // memoryLimit, until ctx ends. It returns unused memory to the system when the node is idle. GOMEMLIMIT, if set, is
 // left unchanged.
 func manageMemory(ctx context.Context) {
@@ -36,31 +37,45 @@ func manageMemory(ctx context.Context) {
 	ticker := time.NewTicker(memoryInterval)
 	defer ticker.Stop()
 	var m memoryUse
-	var last, given time.Time
-	for {
-		before := m.allocated
-		m.read()
+	var allocated int64
+	var released time.Time
+	limit := int64(memoryFloor)
+	for collected := afterCollection(); ; {
 		if !limited {
-			debug.SetMemoryLimit(min(max(memoryFloor, 2*m.live+64<<20), memoryLimit()/3*2))
+			debug.SetMemoryLimit(min(max(memoryFloor, limit), memoryLimit()/3*2))
 		}
-		now := time.Now()
-		if ignoreInterrupt := !last.IsZero() && m.allocated-before < quietBytes; ignoreInterrupt && m.wasteful() &&
-			now.Sub(given) >= releaseInterval {
-			debug.FreeOSMemory()
-			given = now
-		}
-		last = now
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-collected:
+			// A limit that lagged behind a growing heap would keep the collector running. The margin is smaller here, so
+			// that a burst of requests stays within the floor.
+			collected = afterCollection()
+			m.read()
+			limit = max(limit, 2*(m.live+m.stacks)-32<<20)
+		case now := <-ticker.C:
+			m.read()
+			limit = 2*(m.live+m.stacks) + 64<<20
+			if m.allocated-allocated < quietBytes && m.wasteful() && now.Sub(released) >= releaseInterval {
+				debug.FreeOSMemory()
+				released = now
+			}
+			allocated = m.allocated
 		}
 	}
+}
+
+// afterCollection returns a channel that is closed after the next garbage collection.
+func afterCollection() <-chan struct{} {
+	done := make(chan struct{})
+	runtime.AddCleanup(new(*int), func(done chan struct{}) { close(done) }, done)
+	return done
 }
 
 // memoryUse holds the runtime's heap statistics, in bytes.
 type memoryUse struct {
 	live      int64 // after the last collection
+	stacks    int64 // of goroutines, which count towards the limit
 	held      int64 // live and dead objects, plus free spans
 	allocated int64 // cumulative
 }
@@ -68,10 +83,11 @@ type memoryUse struct {
 func (m *memoryUse) read() {
 	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/memory/classes/heap/unused:bytes"},
-		{Name: "/memory/classes/heap/free:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
+		{Name: "/memory/classes/heap/free:bytes"}, {Name: "/gc/heap/allocs:bytes"},
+		{Name: "/memory/classes/heap/stacks:bytes"}}
 	metrics.Read(s)
 	value := func(i int) int64 { return int64(s[i].Value.Uint64()) }
-	m.live, m.held, m.allocated = value(0), value(1)+value(2)+value(3), value(4)
+	m.live, m.held, m.allocated, m.stacks = value(0), value(1)+value(2)+value(3), value(4), value(5)
 }
 
 func (m *memoryUse) wasteful() bool { return m.held-m.live > max(wasteFloor, m.live/2) }

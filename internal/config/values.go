@@ -159,12 +159,15 @@ func (v Values) List(name string) []string {
 // usually mean no limit, stay negative. Values beyond saturate.MaxDuration are clamped.
 func (v Values) Duration(name string) time.Duration {
 	unit := time.Millisecond
-	for suffix, u := range map[string]time.Duration{
-		".seconds": time.Second, ".minutes": time.Minute, ".hours": time.Hour, ".days": 24 * time.Hour,
-	} {
-		if strings.HasSuffix(name, suffix) {
-			unit = u
-		}
+	switch name[strings.LastIndexByte(name, '.')+1:] {
+	case "seconds":
+		unit = time.Second
+	case "minutes":
+		unit = time.Minute
+	case "hours":
+		unit = time.Hour
+	case "days":
+		unit = 24 * time.Hour
 	}
 	return saturate.Duration(v.Long(name), unit)
 }

@@ -26,7 +26,8 @@ func (o *op) boundedResult(reply any) Result {
 	const advice = "delete some, or raise the controller's memory limit"
 	switch {
 	case limit == 0:
-	case len(o.delta.Topics) > 0 && exceeds(c.topicBytes, limit/4):
+	case len(o.delta.Topics) > 0 && c.topicBytes(o.img, partitionCount) > limit/4 &&
+		exceeds(func(img *metadata.Image) int64 { return c.topicBytes(img, mostReplicas) }, limit/4):
 		return failed(errorf(ErrPolicyViolation, "topics and partitions would need more than %d bytes on node %d: %s",
 			limit/4, c.opt.NodeID, advice))
 	case exceeds(settingBytes, limit/16):
@@ -70,23 +71,38 @@ func (c *Controller) createsCoordinatorTopic(req *kmsg.CreateTopicsRequest) bool
 }
 
 // topicBytes estimates the memory that topics take on a node like this one. If the node is also a broker, that includes
-// the replicas of the fullest broker.
-func (c *Controller) topicBytes(img *metadata.Image) int64 {
-	var n, fullest int64
-	replicas := map[int32]int64{}
+// the number of logs that replicas returns.
+func (c *Controller) topicBytes(img *metadata.Image, replicas func(*metadata.Image) int64) int64 {
+	var n int64
 	for name, topic := range img.Topics().All() {
 		n += int64(len(name) + (1+topic.NumPartitions())*entryBytes)
+	}
+	if !c.opt.Static.HasRole("broker") {
+		return imageCopies * n
+	}
+	return imageCopies*n + replicas(img)*logBytes
+}
+
+// partitionCount is an upper bound of mostReplicas that does not visit every partition.
+func partitionCount(img *metadata.Image) (n int64) {
+	for _, topic := range img.Topics().All() {
+		n += int64(topic.NumPartitions())
+	}
+	return n
+}
+
+// mostReplicas returns the number of replicas on the fullest broker.
+func mostReplicas(img *metadata.Image) (most int64) {
+	replicas := map[int32]int64{}
+	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
 			for _, broker := range p.Replicas {
 				replicas[broker]++
-				fullest = max(fullest, replicas[broker])
+				most = max(most, replicas[broker])
 			}
 		}
 	}
-	if !c.opt.Static.HasRole("broker") {
-		fullest = 0
-	}
-	return imageCopies*n + fullest*logBytes
+	return most
 }
 
 // settingBytes estimates the memory of configurations, quotas, ACLs and credentials.

@@ -5,11 +5,13 @@ package profiles
 import (
 	"net/http"
 	"net/http/pprof"
+	"runtime"
 )
 
 // Handler returns the handler of /debug/pprof/. Profiles cost CPU time and reveal the node's internals, so the caller
-// must restrict access.
+// must restrict access. It turns on the mutex profile, whose sampling costs nothing without contention.
 func Handler() http.Handler {
+	runtime.SetMutexProfileFraction(100)
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	// pprof.Cmdline is deliberately absent: --set arguments can contain secrets.
