@@ -25,11 +25,11 @@ SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run test race lint vulncheck interop differential sim $(SIMULATORS) chaos
-.PHONY: mutants soak browser packaging bench fuzz clean
+.PHONY: mutants soak browser packaging bench bench-docs fuzz clean
 .PHONY: migration upgrade registry
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## build the static binary into bin/stele
 	$(GO) build -trimpath -ldflags '-s -w' -o bin/stele ./cmd/stele
@@ -132,6 +132,10 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes
 	bench/run.sh -rows '$(ROWS)'
+
+bench-docs: ## one run of the published rows, which generates the figures of the docs; an hour on an idle machine
+	rm -f docs/reference/performance.json
+	bench/run.sh -publish -rounds 5
 
 fuzz: ## every fuzz target for FUZZTIME (default 10s) each
 	test/fuzz.sh

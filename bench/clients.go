@@ -80,25 +80,32 @@ func (c bulkClient) produceRow(b *bench, servers []server, r *row) ([]figure, er
 		values, err := costOf([]int{s.pid()}, func(r *replay.Result) error {
 			return c.write(b, s.addr(), bulkTopic, b.bytes, r)
 		})
-		return values, errors.Join(err, b.deleteTopic(s, bulkTopic))
+		if err = errors.Join(err, b.deleteTopic(s, bulkTopic)); err == nil && s.name() == "stele" {
+			err = b.addFloor(values, 1, b.bytes)
+		}
+		return values, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return b.withFloor(r, samples, 1, b.bytes)
+	return r.produceFigures(samples), nil
 }
 
 func (c bulkClient) replicatedRow(b *bench, _ []server, r *row) ([]figure, error) {
 	samples, err := b.warmTrios(r, bulkPartitions, [][]int32{nil},
 		func(cluster *trio, topics []string) (map[string]float64, error) {
-			return costOf(cluster.pids(), func(r *replay.Result) error {
+			values, err := costOf(cluster.pids(), func(r *replay.Result) error {
 				return c.write(b, cluster.members[0].Addr(), topics[0], b.bytes/2, r)
 			})
+			if err == nil && cluster.kind == "stele" {
+				err = b.addFloor(values, 3, b.bytes/2)
+			}
+			return values, err
 		})
 	if err != nil {
 		return nil, err
 	}
-	return b.withFloor(r, samples, 3, b.bytes/2)
+	return r.produceFigures(samples), nil
 }
 
 func (c bulkClient) consumeRow(b *bench, servers []server, r *row) ([]figure, error) {
@@ -125,23 +132,24 @@ func (c bulkClient) consumeRow(b *bench, servers []server, r *row) ([]figure, er
 	return r.throughputFigures(samples)[:2], err
 }
 
-// withFloor measures the floor once per sample and returns a produce row's figures. The CPU target is also met within
-// floorMargin of the floor.
-func (b *bench) withFloor(r *row, samples []sample, replicas int, size int64) ([]figure, error) {
-	for _, s := range samples {
-		floor, err := b.floor(replicas, size)
-		if err != nil {
-			return nil, fmt.Errorf("floor: %w", err)
-		}
-		for _, values := range s {
-			values["floor"] = values["cpu"] / floor
-		}
+// addFloor measures the floor right after Stele, because the machine's speed drifts, and adds their ratio to values.
+func (b *bench) addFloor(values map[string]float64, replicas int, size int64) error {
+	floor, err := b.floor(replicas, size)
+	if err != nil {
+		return fmt.Errorf("floor: %w", err)
 	}
-	figures := append(r.throughputFigures(samples)[:2], makeFigure("floor", "CPU over the floor's", samples).plain())
-	if median(figures[2].Stele) <= floorMargin {
-		figures[1] = figures[1].want(fmt.Sprintf("<= %.3g of the floor", floorMargin), true)
+	values["floor"] = values["cpu"] / floor
+	return nil
+}
+
+// produceFigures returns a produce row's figures. The CPU target is also met within floorMargin of the floor.
+func (r *row) produceFigures(samples []sample) []figure {
+	figures := append(r.throughputFigures(samples)[:2], makeFigure("floor", "Stele's CPU over the floor's", samples))
+	if cpu := figures[1]; cpu.Met != nil {
+		figures[1] = cpu.want(fmt.Sprintf("%s, or %.3g of the floor", cpu.Reach, floorMargin),
+			*cpu.Met || median(figures[2].Stele) <= floorMargin)
 	}
-	return figures, nil
+	return figures
 }
 
 // floor returns the CPU seconds per GB of a minimal program that receives, checksums, writes and replicates size bytes.
@@ -181,17 +189,21 @@ func (b *bench) floor(replicas int, size int64) (float64, error) {
 // costOf runs work, and adds to its result the CPU time of the broker processes.
 func costOf(pids []int, work func(*replay.Result) error) (map[string]float64, error) {
 	var r replay.Result
-	count := func(sign float64) (errs error) {
-		for _, pid := range pids {
-			used, err := probe.CPU(pid)
-			r.BrokerCPU, errs = r.BrokerCPU+sign*used.Seconds(), errors.Join(errs, err)
-		}
-		return errs
-	}
-	err := errors.Join(count(-1), work(&r), count(+1))
+	before, errBefore := totalCPU(pids)
+	err := work(&r)
+	after, errAfter := totalCPU(pids)
+	r.BrokerCPU = (after - before).Seconds()
 	values := throughput(&r)
 	values["requests"] = float64(r.Requests) / r.Seconds
-	return values, err
+	return values, errors.Join(errBefore, err, errAfter)
+}
+
+func totalCPU(pids []int) (total time.Duration, errs error) {
+	for _, pid := range pids {
+		used, err := probe.CPU(pid)
+		total, errs = total+used, errors.Join(errs, err)
+	}
+	return total, errs
 }
 
 func bulkValue() []byte { return replay.Value(rand.New(rand.NewPCG(1, 2)), bulkRecord) }

@@ -52,7 +52,9 @@ func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]f
 		}
 		samples := []sample{all}
 		return []figure{
-			makeFigure("whole", "ms", samples), makeFigure("p99", "heartbeat p99, ms", samples),
+			makeFigure("whole", "ms", samples),
+			makeFigure("joining", "heartbeat p99 while joining, ms", samples).steleAtMost(500),
+			makeFigure("p99", "heartbeat p99, ms", samples),
 			makeFigure("cpu", "CPU per heartbeat, µs", samples), makeFigure("memory", "peak RSS, MB", samples),
 		}, nil
 	}
@@ -83,7 +85,7 @@ func (b *bench) crowd(s server, groups, members, share int) (map[string]float64,
 		return ctx.Err() != nil || c.satisfied.Load() == int64(total)
 	})
 	whole := time.Since(began)
-	c.takeLatencies()
+	joining := c.takeLatencies()
 	before, errBefore := probe.CPU(s.pid())
 	select {
 	case <-ctx.Done():
@@ -93,17 +95,18 @@ func (b *bench) crowd(s server, groups, members, share int) (map[string]float64,
 	after, errAfter := probe.CPU(s.pid())
 	peak, errPeak := probe.PeakRSS(s.pid())
 	latencies := c.takeLatencies()
-	slices.Sort(latencies)
 	return map[string]float64{
-		"whole": ms(whole), "p99": ms(latencies[len(latencies)*99/100]),
+		"whole": ms(whole), "joining": ms(joining[len(joining)*99/100]), "p99": ms(latencies[len(latencies)*99/100]),
 		"cpu": 1000 * ms(after-before) / float64(len(latencies)), "memory": float64(peak) / mega,
 	}, errors.Join(err, errBefore, errAfter, errPeak)
 }
 
+// takeLatencies returns the latencies since the last call, sorted.
 func (c *crowd) takeLatencies() (taken []time.Duration) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	taken, c.latencies = c.latencies, nil
+	c.mu.Unlock()
+	slices.Sort(taken)
 	return taken
 }
 

@@ -74,7 +74,7 @@ func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
 	served := time.Since(since)
 	samples := []sample{{"stele": {"created": ms(created), "served": ms(served)}}}
 	return []figure{
-		makeFigure("created", "ms", samples).want("at most 10 s", created <= 10*time.Second),
-		makeFigure("served", "ms", samples).want("at most 3 s", served <= 3*time.Second),
+		makeFigure("created", "all writable, ms", samples).want("at most 10 s", created <= 10*time.Second),
+		makeFigure("served", "all failed over, ms", samples).want("at most 3 s", served <= 3*time.Second),
 	}, nil
 }

@@ -114,7 +114,7 @@ func (b *bench) inTurn(
 	servers []server, r *row, measure func(s server, round int) (map[string]float64, error),
 ) ([]sample, error) {
 	for _, s := range servers {
-		if err := warmUp(s.name(), 0, func(round int) (map[string]float64, error) {
+		if err := b.warmUp(s.name(), 0, func(round int) (map[string]float64, error) {
 			return measure(s, round)
 		}); err != nil {
 			return nil, err

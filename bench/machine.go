@@ -43,7 +43,10 @@ func thisMachine() machine {
 		m.Memory = int64(info.Totalram) * int64(info.Unit) >> 20
 	}
 	m.JVM = firstLine(exec.Command("java", "-version"))
-	m.Stele = firstLine(exec.Command("git", "describe", "--always", "--dirty"))
+	m.Stele = firstLine(exec.Command("git", "describe", "--always"))
+	if exec.Command("git", "diff", "--quiet", "HEAD", "--", "*.go", "go.mod").Run() != nil { // a run changes the docs
+		m.Stele += "-dirty"
+	}
 	if script, err := reference.Script(); err == nil {
 		m.Kafka = firstLine(exec.Command(script, "version"))
 	}

@@ -36,8 +36,9 @@ type bench struct {
 	json    string
 	rows    []row
 
-	clusters []*trio    // running during the three-node rows
-	files    sync.Mutex // held while an input file is written
+	warmUpCosts []float64  // of the current row
+	clusters    []*trio    // running during the three-node rows
+	files       sync.Mutex // held while an input file is written
 }
 
 func main() {
@@ -63,7 +64,11 @@ func main() {
 	list := flag.Bool("list", false, "list the rows and exit")
 	printOnly := flag.Bool("print", false, "print the results in the -json file and exit")
 	noKafka := flag.Bool("no-kafka", false, "measure only Stele")
+	publish := flag.Bool("publish", false, "run the published rows into "+publishedRun+", and update the documentation")
 	flag.Parse()
+	if *publish {
+		only, b.json = cmp.Or(only, publishedRows), publishedRun
+	}
 	if b.sustain < time.Minute {
 		fail(errors.New("-sustain must be at least 1m, so that the consumer lags by several segments"))
 	}
@@ -92,20 +97,17 @@ func main() {
 	if err != nil {
 		fail(err)
 	}
-	if *printOnly {
-		rep.markdown(os.Stdout)
-		return
-	}
-	if b.stele == "" {
-		fail(errors.New("-stele is missing; bench/run.sh sets it"))
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	b.ctx = ctx
-	if err := b.run(rep); err != nil {
-		fail(err)
+	if !*printOnly {
+		if err := b.run(rep); err != nil {
+			fail(err)
+		}
 	}
 	rep.markdown(os.Stdout)
+	if *publish {
+		if err := rep.publish(); err != nil {
+			fail(err)
+		}
+	}
 }
 
 func fail(err error) {
@@ -115,6 +117,12 @@ func fail(err error) {
 
 // run measures the rows, grouped by fixture.
 func (b *bench) run(rep *report) (err error) {
+	if b.stele == "" {
+		return errors.New("-stele is missing; bench/run.sh sets it")
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	b.ctx, rep.Machine = ctx, thisMachine()
 	if b.scratch, err = os.MkdirTemp("", "stele-bench-"); err != nil {
 		return err
 	}
@@ -164,7 +172,8 @@ func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.name, err)
 		}
-		rep.add(r, figures)
+		rep.add(r, figures, b.warmUpCosts)
+		b.warmUpCosts = nil
 		if err := rep.save(b.json); err != nil { // so that an interrupted run keeps its results
 			return err
 		}

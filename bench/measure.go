@@ -7,7 +7,6 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
@@ -80,12 +79,9 @@ func (b *bench) restart(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("start", "ms", samples).atMost(1)}, err
 }
 
-const (
-	memoryConns      = 1000
-	memoryPartitions = 2000
-)
+const memoryPartitions = 2000
 
-// memory measures RSS ten seconds after the first write, then with idle connections, then with more partitions.
+// memory measures RSS ten seconds after the first write, then with more partitions.
 func (b *bench) memory(_ []server, _ *row) ([]figure, error) {
 	servers, stop, err := b.start(-1)
 	if err != nil {
@@ -104,7 +100,6 @@ func (b *bench) memory(_ []server, _ *row) ([]figure, error) {
 	samples := []sample{s}
 	return []figure{
 		makeFigure("idle", "idle RSS, MB", samples).atMost(1.0 / 8),
-		makeFigure("connection", "KB per idle connection", samples),
 		makeFigure("partition", "KB per partition", samples),
 	}, nil
 }
@@ -114,27 +109,11 @@ func (b *bench) memoryOf(s server) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	for range memoryConns {
-		conn, err := probe.Dial(s.addr(), adminTimeout)
-		if err != nil {
-			return nil, err
-		}
-		defer conn.Close()
-		req := kmsg.NewPtrApiVersionsRequest()
-		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 3, "bench", "1"
-		if _, err := conn.Request(req); err != nil {
-			return nil, err
-		}
-	}
-	connected, err := probe.RSS(s.pid())
-	if err != nil {
-		return nil, err
-	}
 	if err := b.createTopic(s, "many", memoryPartitions); err != nil {
 		return nil, err
 	}
 	time.Sleep(3 * time.Second)
 	partitions, err := probe.RSS(s.pid())
-	return map[string]float64{"idle": float64(idle) / mega, "connection": float64(connected-idle) / 1e3 / memoryConns,
-		"partition": float64(partitions-connected) / 1e3 / memoryPartitions}, err
+	return map[string]float64{"idle": float64(idle) / mega,
+		"partition": float64(partitions-idle) / 1e3 / memoryPartitions}, err
 }

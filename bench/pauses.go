@@ -66,20 +66,23 @@ func (b *bench) steadyLatency(_ []server, r *row) ([]figure, error) {
 	}, err
 }
 
-// leaderFault measures produce latency while the leader, which is not the active controller, fails, is replaced and
-// rejoins the ISR.
-func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
+// leaderFault measures produce latency while the leader fails, is replaced and rejoins the ISR. controller selects
+// whether it is the active controller too.
+func (b *bench) leaderFault(controller bool, away, back func(member) error) ([]sample, error) {
 	return b.trios(func(c *trio, _ int) (map[string]float64, error) {
 		quorum, err := c.quorum(b.ctx)
 		if err != nil {
 			return nil, err
 		}
-		id := quorum.LeaderID%3 + 1
+		id, other := quorum.LeaderID%3+1, quorum.LeaderID
+		if controller {
+			id, other = other, id
+		}
 		return b.withTopics(c, pausePartitions, [][]int32{ledFrom(id)},
 			func(topics []string) (map[string]float64, error) {
 				replaced := func() (bool, error) {
 					req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topics[0]}}}
-					resp, err := req.RequestWith(b.ctx, c.client.Broker(int(quorum.LeaderID)))
+					resp, err := req.RequestWith(b.ctx, c.client.Broker(int(other)))
 					return err == nil && resp.Topics[0].Partitions[0].Leader != id, nil
 				}
 				return b.ackLatencies(c, topics[0], func() error {
@@ -93,21 +96,25 @@ func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
 
 func (b *bench) restartMember(m member) error { return m.Start(b.ctx) }
 
-// leaderHangs pauses the leader. No connection closes, so both Stele and Kafka wait for the session timeout.
-func (b *bench) leaderHangs(_ []server, _ *row) ([]figure, error) {
+// leaderHangs pauses the leader. No connection closes, so Kafka waits for the session timeout.
+func (b *bench) leaderHangs(_ []server, _ *row) ([]figure, error) { return b.hang(false) }
+
+func (b *bench) controllerHangs(_ []server, _ *row) ([]figure, error) { return b.hang(true) }
+
+func (b *bench) hang(controller bool) ([]figure, error) {
 	send := func(signal syscall.Signal) func(member) error {
 		return func(m member) error { return syscall.Kill(m.Pid(), signal) }
 	}
-	samples, err := b.leaderFault(send(syscall.SIGSTOP), send(syscall.SIGCONT))
-	return []figure{makeFigure("longest", "longest", samples).atMost(1)}, err
+	samples, err := b.leaderFault(controller, send(syscall.SIGSTOP), send(syscall.SIGCONT))
+	return []figure{makeFigure("longest", "longest", samples).steleAtMost(3000)}, err
 }
 
 func (b *bench) leaderRestarts(_ []server, _ *row) ([]figure, error) {
-	samples, err := b.leaderFault(member.Stop, b.restartMember)
+	samples, err := b.leaderFault(false, member.Stop, b.restartMember)
 	return []figure{makeFigure("p99", "p99", samples).steleAtMost(200), makeFigure("longest", "longest", samples)}, err
 }
 
 func (b *bench) leaderKilled(_ []server, _ *row) ([]figure, error) {
-	samples, err := b.leaderFault(func(m member) error { m.Kill(); return nil }, b.restartMember)
+	samples, err := b.leaderFault(false, func(m member) error { m.Kill(); return nil }, b.restartMember)
 	return []figure{makeFigure("longest", "longest", samples).steleAtMost(1500)}, err
 }

@@ -39,7 +39,11 @@ func replicatedRows() []row {
 		},
 		{name: "a new replica catches up", section: sectionReplicated, measure: (*bench).catchUp},
 		{name: "all is well", section: sectionPauses, measure: (*bench).steadyLatency},
-		{name: "the leader hangs until its session ends", section: sectionPauses, measure: (*bench).leaderHangs},
+		{name: "the leader hangs until it is replaced", section: sectionPauses, measure: (*bench).leaderHangs},
+		{
+			name: "a hung leader that is also the active controller", section: sectionPauses,
+			measure: (*bench).controllerHangs,
+		},
 		{name: "controlled restart of the leader", section: sectionPauses, measure: (*bench).leaderRestarts},
 		{name: "kill -9 of the leader", section: sectionPauses, measure: (*bench).leaderKilled},
 	}
@@ -55,11 +59,9 @@ func ledFrom(leader int32) []int32 { return []int32{leader, leader%3 + 1, (leade
 // ledByEach has one assignment per preferred leader.
 var ledByEach = [][]int32{ledFrom(1), ledFrom(2), ledFrom(3)}
 
-// withTopics measures on new topics, one for each list of replicas, in which every partition has replicated a first
-// record. A nil list gives a topic three replicas and spreads its leaders.
-func (b *bench) withTopics(
-	c *trio, partitions int, replicas [][]int32, measure func(topics []string) (map[string]float64, error),
-) (map[string]float64, error) {
+// createReplicated creates one topic for each list of replicas, and replicates a first record in every partition. A nil
+// list gives a topic three replicas and spreads its leaders.
+func (b *bench) createReplicated(c *trio, partitions int, replicas [][]int32) ([]string, error) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	var topics []string
 	var first []*kgo.Record
@@ -87,7 +89,15 @@ func (b *bench) withTopics(
 			return nil, fmt.Errorf("create %s: %w", t.Topic, err)
 		}
 	}
-	if err := c.client.ProduceSync(b.ctx, first...).FirstErr(); err != nil {
+	return topics, c.client.ProduceSync(b.ctx, first...).FirstErr()
+}
+
+// withTopics measures on the topics of createReplicated, and deletes them.
+func (b *bench) withTopics(
+	c *trio, partitions int, replicas [][]int32, measure func(topics []string) (map[string]float64, error),
+) (map[string]float64, error) {
+	topics, err := b.createReplicated(c, partitions, replicas)
+	if err != nil {
 		return nil, err
 	}
 	values, err := measure(topics)
@@ -122,12 +132,16 @@ func (b *bench) warmTrios(
 			return measure(c, topics)
 		})
 	}
+	minRounds := 0
+	if b.clusters == nil {
+		minRounds = clusterWarmUpRounds
+	}
 	if err := b.startTrios(); err != nil {
 		return nil, err
 	}
 	for _, c := range b.clusters {
 		measure := func(round int) (map[string]float64, error) { return once(c, round) }
-		if err := warmUp(c.kind, clusterWarmUpRounds, measure); err != nil {
+		if err := b.warmUp(c.kind, minRounds, measure); err != nil {
 			return nil, err
 		}
 	}

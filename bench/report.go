@@ -91,10 +91,11 @@ func (f figure) steleAtMost(v float64) figure {
 }
 
 type rowReport struct {
-	Section string   `json:"section"`
-	Name    string   `json:"name"`
-	Rounds  int      `json:"rounds"`
-	Figures []figure `json:"figures"`
+	Section string    `json:"section"`
+	Name    string    `json:"name"`
+	Stele   string    `json:"stele"`             // the commit
+	WarmUp  []float64 `json:"warm_up,omitempty"` // Kafka's cost in each round of its warm-up
+	Figures []figure  `json:"figures"`
 }
 
 type report struct {
@@ -121,7 +122,7 @@ func (r *report) save(file string) error {
 	if file == "" {
 		return nil
 	}
-	text, err := json.MarshalIndent(r, "", "  ")
+	text, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
@@ -129,9 +130,8 @@ func (r *report) save(file string) error {
 }
 
 // add adds a row, replacing any with the same name.
-func (r *report) add(of row, figures []figure) {
-	r.Machine = thisMachine()
-	next := rowReport{Section: of.section, Name: of.name, Rounds: len(figures[0].Stele), Figures: figures}
+func (r *report) add(of row, figures []figure, warmUp []float64) {
+	next := rowReport{Section: of.section, Name: of.name, Stele: r.Machine.Stele, WarmUp: warmUp, Figures: figures}
 	for i := range r.Rows {
 		if r.Rows[i].Name == of.name {
 			r.Rows[i] = next
@@ -141,84 +141,125 @@ func (r *report) add(of row, figures []figure) {
 	r.Rows = append(r.Rows, next)
 }
 
-// markdown writes one table per section. Ratios that miss their target are bold.
+// markdown writes one table per section. Figures that miss their target are bold.
 func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
 	var sections []string
+	bySection := map[string][]rowReport{}
+	met, missed := 0, 0
 	for _, row := range r.Rows {
-		if !slices.Contains(sections, row.Section) {
+		if bySection[row.Section] == nil {
 			sections = append(sections, row.Section)
+		}
+		bySection[row.Section] = append(bySection[row.Section], row)
+		for _, f := range row.Figures {
+			if f.missed() {
+				missed++
+			} else if f.Met != nil {
+				met++
+			}
 		}
 	}
 	for _, section := range sections {
-		var rows []rowReport
-		var columns []figure
-		for _, row := range r.Rows {
-			if row.Section != section {
-				continue
-			}
-			rows = append(rows, row)
-			for _, f := range row.Figures {
-				if !slices.ContainsFunc(columns, func(c figure) bool { return c.Name == f.Name && c.Unit == f.Unit }) {
-					columns = append(columns, f)
-				}
-			}
-		}
-		fmt.Fprintf(w, "\n### %s\n\n|  |", section)
-		for _, c := range columns {
-			fmt.Fprintf(w, " %s: Stele, Kafka | ratio |", c.Unit)
-		}
-		fmt.Fprintf(w, "\n| --- |%s\n", strings.Repeat(" --- | --- |", len(columns)))
-		for _, row := range rows {
-			fmt.Fprintf(w, "| %s |", row.Name)
-			for _, c := range columns {
-				i := slices.IndexFunc(row.Figures, func(f figure) bool { return c.Name == f.Name && c.Unit == f.Unit })
-				if i < 0 {
-					fmt.Fprint(w, " | |")
-					continue
-				}
-				row.Figures[i].cells(w)
-			}
-			fmt.Fprintln(w)
-		}
-	}
-	met, missed := 0, 0
-	for _, row := range r.Rows {
-		for _, f := range row.Figures {
-			if f.Met != nil && *f.Met {
-				met++
-			} else if f.Met != nil {
-				missed++
-			}
-		}
+		fmt.Fprintf(w, "\n### %s\n\n", section)
+		table(w, bySection[section])
 	}
 	fmt.Fprintf(w, "\n%d targets met, %d missed (in bold).\n", met, missed)
 }
 
-func (f figure) cells(w io.Writer) {
-	if len(f.Kafka) == 0 {
-		fmt.Fprintf(w, " %s | |", f.mark(format(median(f.Stele))))
-		return
+// table has a column for each unit, and one more for its ratio if any row has that.
+func table(w io.Writer, rows []rowReport) {
+	var units []string
+	hasKafka, hasRatio := map[string]bool{}, map[string]bool{}
+	for _, row := range rows {
+		for _, f := range row.Figures {
+			if !slices.Contains(units, f.Unit) {
+				units = append(units, f.Unit)
+			}
+			hasKafka[f.Unit], hasRatio[f.Unit] = hasKafka[f.Unit] || len(f.Kafka) > 0, hasRatio[f.Unit] || f.Ratio != 0
+		}
 	}
-	fmt.Fprintf(w, " %s, %s |", format(median(f.Stele)), format(median(f.Kafka)))
-	if f.Ratio == 0 {
-		fmt.Fprint(w, " |")
-		return
+	line := func(first string, cells func(unit string) (values, ratio string)) {
+		fmt.Fprintf(w, "| %s |", first)
+		for _, unit := range units {
+			values, ratio := cells(unit)
+			if fmt.Fprintf(w, " %s |", values); hasRatio[unit] {
+				fmt.Fprintf(w, " %s |", ratio)
+			}
+		}
+		fmt.Fprintln(w)
 	}
-	ratio := f.mark(fmt.Sprintf("%.2f", f.Ratio))
-	if f.Low == f.High {
-		fmt.Fprintf(w, " %s |", ratio)
-		return
+	line("", func(unit string) (string, string) {
+		if hasKafka[unit] {
+			unit += ": Stele, Kafka"
+		}
+		return unit, "ratio"
+	})
+	line("---", func(string) (string, string) { return "---", "---" })
+	for _, row := range rows {
+		line(row.Name, func(unit string) (string, string) {
+			i := slices.IndexFunc(row.Figures, func(f figure) bool { return f.Unit == unit })
+			if i < 0 {
+				return "", ""
+			}
+			return row.Figures[i].values(), row.Figures[i].ratio()
+		})
 	}
-	fmt.Fprintf(w, " %s (%.2f to %.2f) |", ratio, f.Low, f.High)
 }
+
+// values returns the medians or, for Stele alone, its median and range.
+func (f figure) values() string {
+	own := format(median(f.Stele))
+	if f.Ratio == 0 {
+		own = f.mark(own)
+	}
+	if len(f.Kafka) > 0 {
+		return own + ", " + format(median(f.Kafka))
+	}
+	return own + spread(format(slices.Min(f.Stele)), format(slices.Max(f.Stele)))
+}
+
+// ratio returns the median ratio and its range, or "".
+func (f figure) ratio() string {
+	if f.Ratio == 0 {
+		return ""
+	}
+	return f.mark(formatRatio(f.Ratio)) + spread(formatRatio(f.Low), formatRatio(f.High))
+}
+
+func spread(low, high string) string {
+	if low == high {
+		return ""
+	}
+	return " (" + low + " to " + high + ")"
+}
+
+func (f figure) missed() bool { return f.Met != nil && !*f.Met }
+
+// advantage converts a Stele/Kafka ratio to the factor by which Stele is better. Higher is better only for rates.
+func (f figure) advantage(ratio float64) float64 {
+	if strings.HasSuffix(f.Unit, "/s") {
+		return ratio
+	}
+	return 1 / ratio
+}
+
+// lost reports whether Kafka is better.
+func (f figure) lost() bool { return f.Ratio != 0 && f.advantage(f.Ratio) < 1 }
 
 // mark makes text bold if the figure misses its target.
 func (f figure) mark(text string) string {
-	if f.Met != nil && !*f.Met {
+	if f.missed() {
 		return "**" + text + "**"
 	}
 	return text
+}
+
+func formatRatio(v float64) string {
+	if v < 0.1 {
+		return fmt.Sprintf("%.3f", v)
+	}
+	return format(v)
 }
 
 func format(v float64) string {

@@ -17,22 +17,42 @@ func TestReport(t *testing.T) {
 	}
 	rep := &report{}
 	of := row{name: "produce", section: sectionProduce}
-	rep.add(of, []figure{makeFigure("rate", "MB/s", samples[:1])})
+	rep.add(of, []figure{makeFigure("rate", "MB/s", samples[:1])}, nil)
 	rep.add(of, []figure{
 		makeFigure("rate", "MB/s", samples).atLeast(2.5), makeFigure("cpu", "CPU s/GB", samples).atMost(0.6),
-	})
+	}, nil)
 	rep.add(row{name: "alone", section: sectionProduce}, []figure{
-		makeFigure("rate", "MB/s", []sample{{"stele": {"rate": 5}}}),
-	})
+		makeFigure("rate", "MB/s", []sample{{"stele": {"rate": 5}}, {"stele": {"rate": 7}}}),
+	}, nil)
 	var out strings.Builder
 	rep.markdown(&out)
 	for _, want := range []string{
 		"| produce | 90.0, 30.0 | **2.00** (1.00 to 3.00) | 1.00, 2.00 | 0.50 (0.25 to 1.00) |",
-		"| alone | 5.00 | | | |",
+		"| alone | 6.00 (5.00 to 7.00) |  |  |  |",
 		"1 targets met, 1 missed",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, out.String())
 		}
+	}
+}
+
+func TestShortfallsListLostRowsAndMissedTargets(t *testing.T) {
+	t.Parallel()
+	samples := []sample{{"stele": {"low": 1, "high": 4}, "kafka": {"low": 2, "high": 2}}}
+	rep := &report{}
+	rep.add(row{name: "r"}, []figure{
+		makeFigure("low", "MB/s", samples), makeFigure("high", "records/s", samples),
+		makeFigure("low", "CPU s/GB", samples).atMost(0.4), makeFigure("low", "p50", samples),
+		makeFigure("high", "p99", samples),
+	}, nil)
+	var out strings.Builder
+	rep.shortfalls(&out)
+	want := `| r | MB/s | 1.00, 2.00 | 0.50 | Kafka |  |
+| r | CPU s/GB | 1.00, 2.00 | **0.50** | Stele | ratio <= 0.4 |
+| r | p99 | 4.00, 2.00 | 2.00 | Kafka |  |
+`
+	if !strings.HasSuffix(out.String(), "--- |\n"+want) {
+		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
 	}
 }

@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele/internal/record"
 )
@@ -67,7 +68,7 @@ func allRows(every bool) []row {
 		},
 		{name: "start: kill -9 to first acknowledged write", section: sectionProcess, measure: (*bench).restart},
 		{
-			name: "memory: idle, per connection, per partition", section: sectionProcess, quick: true,
+			name: "memory: idle and per partition", section: sectionProcess, quick: true,
 			measure: (*bench).memory,
 		},
 		{
@@ -93,7 +94,7 @@ func allRows(every bool) []row {
 		name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster,
 		measure: (*bench).leaderships,
 	})
-	rows = append(append(append(rows, groupRows...), shareRows...), tierRows...)
+	rows = slices.Concat(rows, growthRows(), controlRows(), groupRows, shareRows, tierRows)
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
 		l := base

@@ -2,7 +2,7 @@
 # make bench: Stele and Apache Kafka side by side on this machine, in one run.
 #
 #   bench/run.sh [-rows REGEXP] [-rounds N] [-seconds S] [-quick] [-all] [-json FILE] [-list] [-print] [-no-kafka] [-cpuprofile DIR]
-#                [-replica-gb N] [-sustain DURATION]
+#                [-replica-gb N] [-sustain DURATION] [-publish]
 #
 # Needs kcat, and a JDK and Maven for Apache Kafka (test/reference/kafka.sh brings its jars). Kafka runs with the JVM
 # flags of its own start script. docs/reference/performance.md says what is measured, and how.

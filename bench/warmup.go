@@ -17,14 +17,15 @@ const (
 	warmUpWindow = 5
 	// maxWarmUpRounds bounds the warm-up. A row that reaches it fails instead of reporting a cold JVM.
 	maxWarmUpRounds = 80
-	// clusterWarmUpRounds is the least number of rounds for three nodes. Their compilers compete for the cores, so
+	// clusterWarmUpRounds is the least number of rounds for three new nodes. Their compilers compete for the cores, so
 	// plateaus last longer than the window.
 	clusterWarmUpRounds = 25
 )
 
 // warmUp repeats a measurement until Kafka's cost has stopped falling. The cost is CPU per GB or, in rows that do not
 // measure CPU, the median latency. Kafka gets at least minRounds. Stele has no JIT compiler and gets one round.
-func warmUp(name string, minRounds int, measure func(round int) (map[string]float64, error)) error {
+// Kafka's costs are kept for the report.
+func (b *bench) warmUp(name string, minRounds int, measure func(round int) (map[string]float64, error)) error {
 	var costs []float64
 	for len(costs) < minRounds || !steady(costs) {
 		if len(costs) == maxWarmUpRounds {
@@ -39,6 +40,7 @@ func warmUp(name string, minRounds int, measure func(round int) (map[string]floa
 		}
 		costs = append(costs, cmp.Or(values["cpu"], values["p50"]))
 	}
+	b.warmUpCosts = costs
 	fmt.Fprintf(os.Stderr, "%s warm after %d rounds: %.3g\n", name, len(costs), costs)
 	return nil
 }
