@@ -61,7 +61,7 @@ func (r *report) ratioChart() string {
 		bars.line("black", 1, x(low), y, x(high), y)
 		bars.text(max(x(low), x(high), x(1))+6, y+4, "start", format(factor))
 	}
-	s.text(chartWidth/2, 18, "middle", "How many times better Stele is than a warm Kafka: median, and range of the rounds")
+	s.text(chartWidth/2, 18, "middle", "How many times better Stele is than Kafka: median, and range of the rounds")
 	for factor := lowest; factor <= highest; factor *= 4 {
 		s.line(gridColor, 1, x(factor), top+6, x(factor), y+step/2)
 		s.text(x(factor), top, "middle", fmt.Sprint(factor))

@@ -17,10 +17,8 @@ import (
 const publishedRun = "docs/reference/performance.json"
 
 // publishedRows selects the rows of that run. All rows would take several hours.
-const publishedRows = `^(start|memory|bulk|sustained|9,000|growth|control plane|groups: 50,000|share: 16)|` +
-	`^replicated: (a new replica|all is well|the leader hangs|a hung leader|kill -9)|^consume hot, none, groups=1$|^replayed, 1000 |` +
-	`^produce 1 KiB, (none|zstd), acks=all, partitions=(16|500), connections=1, batch (16 KiB|one record)|` +
-	`^TLS produce 1 KiB.*batch 16 KiB|^compaction, none|^tiered: sequential read from S3`
+const publishedRows = `^(start|memory|bulk|sustained|9,000|growth|control plane|groups: 50,000|replayed, 1000 )|` +
+	`^replicated: (a new replica|the leader hangs|a hung leader|kill -9)`
 
 // headlineFigures are the figures of the README and its chart.
 var headlineFigures = []struct{ label, row, figure string }{

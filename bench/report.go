@@ -210,7 +210,7 @@ func table(w io.Writer, rows []rowReport) {
 // values returns the medians or, for Stele alone, its median and range.
 func (f figure) values() string {
 	own := format(median(f.Stele))
-	if f.Ratio == 0 {
+	if f.Ratio == 0 || !strings.HasPrefix(f.Reach, "ratio") { // the target is for Stele's own value
 		own = f.mark(own)
 	}
 	if len(f.Kafka) > 0 {
@@ -224,7 +224,11 @@ func (f figure) ratio() string {
 	if f.Ratio == 0 {
 		return ""
 	}
-	return f.mark(formatRatio(f.Ratio)) + spread(formatRatio(f.Low), formatRatio(f.High))
+	ratio := formatRatio(f.Ratio)
+	if strings.HasPrefix(f.Reach, "ratio") {
+		ratio = f.mark(ratio)
+	}
+	return ratio + spread(formatRatio(f.Low), formatRatio(f.High))
 }
 
 func spread(low, high string) string {
@@ -238,14 +242,14 @@ func (f figure) missed() bool { return f.Met != nil && !*f.Met }
 
 // advantage converts a Stele/Kafka ratio to the factor by which Stele is better. Higher is better only for rates.
 func (f figure) advantage(ratio float64) float64 {
-	if strings.HasSuffix(f.Unit, "/s") {
+	if strings.HasSuffix(f.Unit, "/s") || strings.HasPrefix(f.Unit, "fraction of") {
 		return ratio
 	}
 	return 1 / ratio
 }
 
-// lost reports whether Kafka is better.
-func (f figure) lost() bool { return f.Ratio != 0 && f.advantage(f.Ratio) < 1 }
+// lost reports whether Kafka is better, by enough to show in a ratio.
+func (f figure) lost() bool { return f.Ratio != 0 && f.advantage(f.Ratio) < 0.995 }
 
 // mark makes text bold if the figure misses its target.
 func (f figure) mark(text string) string {

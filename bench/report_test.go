@@ -3,6 +3,7 @@
 package main
 
 import (
+	"os"
 	"strings"
 	"testing"
 )
@@ -54,5 +55,22 @@ func TestShortfallsListLostRowsAndMissedTargets(t *testing.T) {
 `
 	if !strings.HasSuffix(out.String(), "--- |\n"+want) {
 		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
+	}
+}
+
+func TestTheDocumentationShowsThePublishedRun(t *testing.T) {
+	t.Parallel()
+	rep, err := loadReport("../" + publishedRun)
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := rep.documents("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range files {
+		if got, err := os.ReadFile("../" + name); err != nil || string(got) != want {
+			t.Errorf("%s is out of date (%v): run bench/run.sh -publish -print", name, err)
+		}
 	}
 }
