@@ -227,6 +227,16 @@ func (c *tiers) setFault(f func(r storeRequest, do func() error) error) {
 
 func (c *tiers) storeDown() { c.setFault(func(storeRequest, func() error) error { return errStore }) }
 
+// storeDownFor fails the requests of one broker.
+func (c *tiers) storeDownFor(broker int32) {
+	c.setFault(func(r storeRequest, do func() error) error {
+		if r.broker == broker {
+			return errStore
+		}
+		return do()
+	})
+}
+
 // count returns the number of requests since resetCounts that have the operation and a name with the suffix.
 func (c *tiers) count(op, suffix string) (n int) {
 	c.mu.Lock()

@@ -237,12 +237,7 @@ func TestE090_unclean_leader_truncates_the_remote_log(t *testing.T) {
 	withTiers(t, 3, func(t *testing.T, c *tiers) {
 		c.broker(3).paused.Store(true)
 		c.diverge()
-		c.setFault(func(r storeRequest, do func() error) error {
-			if r.broker == 2 {
-				return errStore
-			}
-			return do()
-		})
+		c.storeDownFor(2)
 		c.catchUp(3) // the manifest still has the old history
 		if pos := c.positions(3); pos.LocalLogStart != 20 {
 			t.Errorf("the new follower has %+v", pos)
@@ -272,12 +267,7 @@ func TestStaleManifestIsNotTrusted(t *testing.T) {
 		c.catchUp(3)
 		c.storeDown()
 		c.write(2, 100)
-		c.setFault(func(r storeRequest, do func() error) error {
-			if r.broker == 2 {
-				return errStore
-			}
-			return do()
-		})
+		c.storeDownFor(2)
 		c.catchUp(3)
 		c.expectLog(3, 0, 20, 100)
 		c.expectRecords(3, 0, "0-29:e0 30-99:e1")
@@ -321,6 +311,32 @@ func TestUncleanLeaderContinuesAtTheRemoteEnd(t *testing.T) {
 		c.expectEvent(2, "reason=remote-log-continued")
 		c.expectRecords(1, 0, "0-59:e0 60-79:e1")
 	})
+}
+
+// The logs have no offset in common to compare, so only the leader epoch shows that the local one is no prefix.
+func TestRecordsAcceptedDuringAnOutageBelowTheRemoteStartAreKept(t *testing.T) {
+	for name, remoteStart := range map[string]int64{"remote records remain": 70, "the remote log is empty": 100} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 2, func(t *testing.T, c *tiers) {
+				c.keepLocal(1)
+				c.write(1, 30)
+				c.broker(2).paused.Store(true)
+				c.write(1, 100)
+				c.storeDownFor(2)
+				c.deleteRecords(1, remoteStart)
+				settle(5 * time.Second)
+				c.expectRemote(remoteStart, max(remoteStart, 90))
+				c.broker(1).paused.Store(true)
+				c.electUncleanly(2)
+				settle(32 * time.Second)
+				c.write(2, 40)
+				c.setFault(nil)
+				settle(time.Minute)
+				c.write(2, 50)
+				c.expectRecords(2, 30, "30-49:e1")
+			})
+		})
+	}
 }
 
 // The most complete log after an outage may still lack uploaded records, if the replica that uploaded them is gone.

@@ -90,6 +90,9 @@ func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role
 // write excludes one that is still in flight.
 func (w *worker) commit(next *Manifest) error {
 	w.owned, next.MaxEnd = nil, max(next.MaxEnd, next.End())
+	if w.role.Duty == Leading { // it has reconciled the manifest with its log
+		next.AgreedEpoch = new(w.role.LeaderEpoch)
+	}
 	if err := next.check(); err != nil {
 		return fmt.Errorf("refusing to write an invalid manifest: %w", err)
 	}
@@ -134,7 +137,7 @@ func (w *worker) claim() error {
 		return err
 	}
 	defer v.Release()
-	if historyOf(v).behind(next.remote()) {
+	if historyOf(v).behind(next) {
 		w.replica.Suspend(w.role)
 		return ErrRoleChanged
 	}

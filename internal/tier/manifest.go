@@ -70,6 +70,9 @@ type Manifest struct {
 	Epochs []epoch.Entry `json:"epochs,omitempty"`
 	// MaxEnd is the highest End() ever committed. No replica has relied on this manifest for a later offset.
 	MaxEnd int64 `json:"maxEnd"`
+	// AgreedEpoch is the latest leader epoch whose leader had this manifest as a prefix of its log, or nil if unknown.
+	// Unlike Owner, it does not change when a new leader only fences its predecessor.
+	AgreedEpoch *int32 `json:"agreedEpoch,omitempty"`
 	// MaxProducerID is the highest producer ID ever uploaded, or -1.
 	MaxProducerID int64 `json:"maxProducerId"`
 	// Producers is the producer snapshot at End() if the last entry is Partial.
@@ -282,10 +285,25 @@ func historyOf(v *log.View) history {
 	return history{v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs}
 }
 
-// behind reports whether the log is a strict prefix of the remote log r.
-func (h history) behind(r log.Remote) bool {
+// behind reports whether the log is a strict prefix of the remote log of m.
+func (h history) behind(m *Manifest) bool {
+	r := m.remote()
 	common, ok := r.CommonEnd(h.epochs, h.end)
-	return h.end < r.End && (h.end == h.logStart || h.end <= r.Start || ok && common == h.end)
+	return h.end < r.End && (h.end == h.logStart || h.end <= r.Start && !h.newerThan(m) || ok && common == h.end)
+}
+
+// newerThan reports whether the log has a record of a later leader epoch than any in the history of m. That is the only
+// sign of a different history if the log ends below the remote log.
+func (h history) newerThan(m *Manifest) bool {
+	var known []int32
+	if m.AgreedEpoch != nil {
+		known = append(known, *m.AgreedEpoch)
+	}
+	if n := len(m.Epochs); n > 0 {
+		known = append(known, m.Epochs[n-1].Epoch)
+	}
+	last, ok := h.epochs.ForOffset(h.end - 1)
+	return ok && len(known) > 0 && last > slices.Max(known)
 }
 
 // offsetRange is the offsets [from, to).

@@ -161,7 +161,7 @@ func (w *worker) continueRemote() error {
 		return err
 	}
 	r := m.remote()
-	w.incomplete = w.incomplete || h.behind(r)
+	w.incomplete = w.incomplete || h.behind(m)
 	// Fence the previous leader first, or it could upload past the offset at which this one continues.
 	if err := w.commit(m); err != nil {
 		return err
@@ -172,7 +172,7 @@ func (w *worker) continueRemote() error {
 	if h, err = w.history(); err != nil {
 		return err
 	}
-	if h.behind(r) {
+	if h.behind(m) {
 		if err := w.startAfter(m, h); err != nil {
 			return err
 		}
