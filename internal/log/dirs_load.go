@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 const (
@@ -31,6 +33,10 @@ type Verdict struct {
 	// Keep is set if the partition is assigned to this broker. Otherwise the directory is renamed -stray.
 	Keep   bool
 	Config Config
+	// Assigned is the log directory that the metadata names for a kept partition, or empty.
+	Assigned string
+	// Required is set if an election may rely on this replica having every committed record.
+	Required bool
 	// LastCopy becomes Options.LastCopy.
 	LastCopy bool
 	// Unusable, if not nil, prevents a kept log from being opened. Its files and checkpoints are preserved.
@@ -82,7 +88,7 @@ var notLogs = map[string]bool{RemoteCacheDir: true, "__cluster_metadata-0": true
 // each partition, with a zero topic ID if none is readable.
 //
 // Logs that cannot be opened are returned in failed; an I/O error also takes the directory offline. A partition found
-// in two directories is a fatal error.
+// in two directories is a fatal error, unless resolveDuplicates can choose one copy.
 func (d *Dirs) Load(
 	ctx context.Context, judge func(tp kafka.TopicPartition, topicID [16]byte) Verdict,
 ) (failed map[kafka.TopicPartition]error, err error) {
@@ -111,6 +117,9 @@ func (d *Dirs) Load(
 		}
 	}
 	d.resolvePromotions(found)
+	if err := d.resolveDuplicates(found, judge); err != nil {
+		return nil, err
+	}
 	for _, ld := range d.dirs {
 		all, ok := found[ld]
 		if !ok || ld.failure() != nil {
@@ -167,13 +176,6 @@ func (d *Dirs) Load(
 	return failed, fatal
 }
 
-// duplicateDirError reports a partition found in two log directories.
-type duplicateDirError struct{ first, second string }
-
-func (e *duplicateDirError) Error() string {
-	return fmt.Sprintf("the same partition is in %s and in %s", e.first, e.second)
-}
-
 func (d *Dirs) loadDir(
 	ld *logDir, name string, judge func(kafka.TopicPartition, [16]byte) Verdict,
 ) (kafka.TopicPartition, error) {
@@ -216,9 +218,7 @@ func (d *Dirs) loadDir(
 				return tp, d.reportOpen(ld, err)
 			}
 		}
-		if names, err := fileNames(d.o.FS, path); err == nil && unreadable != nil && !slices.ContainsFunc(names,
-			func(name string) bool { return !strings.HasPrefix(name, PartitionMetadataName) }) &&
-			d.o.FS.RemoveAll(path) == nil {
+		if unreadable != nil && onlyPrepared(d.o.FS, path) && d.o.FS.RemoveAll(path) == nil {
 			return tp, nil // a crash interrupted its creation, and perhaps that of thousands more
 		}
 		return tp, d.stray(ld, tp, path, v.Reason)
@@ -243,6 +243,14 @@ func (d *Dirs) loadDir(
 	}
 	ld.count.Add(1)
 	return tp, nil
+}
+
+// onlyPrepared reports whether dir has nothing but the files that Place.Prepare writes.
+func onlyPrepared(fsys vfs.FS, dir string) bool {
+	entries, err := fsys.ReadDir(dir)
+	return err == nil && !slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return e.IsDir() || strings.TrimSuffix(e.Name(), ".tmp") != PartitionMetadataName
+	})
 }
 
 // add registers l. If the partition already has a log, add closes l and returns the existing one.

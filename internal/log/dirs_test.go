@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -570,6 +571,75 @@ func TestPartitionInTwoDirectories(t *testing.T) {
 	b.dirs = d
 	if err := d.Close(context.Background(), 1); err != nil {
 		t.Error(err)
+	}
+}
+
+// The copy in /a has a record, and that in /b is empty.
+func TestLoadKeepsTheAssignedCopyOfAPartitionInTwoDirectories(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		verdict Verdict
+		idInB   []byte // partition.metadata; nil keeps it
+		want    string // the directory that is loaded; empty if Load fails
+	}{
+		"the assigned copy is complete": {Verdict{Assigned: "/a", Required: true}, nil, "/a/t-0"},
+		"the replica is catching up":    {Verdict{Assigned: "/b"}, nil, "/b/t-0"},
+		"the assignment lags behind":    {Verdict{Assigned: "/b", Required: true}, nil, ""},
+		"the assigned ID is corrupt":    {Verdict{Assigned: "/b"}, []byte("?"), ""},
+		"an earlier topic":              {Verdict{Assigned: "/b"}, formatPartitionMetadata([16]byte{0xde}), "/a/t-0"},
+	} {
+		mem, tp := vfs.NewMem(), kafka.TopicPartition{Topic: "t"}
+		for _, path := range []string{"/a", "/b"} {
+			d := must(OpenDirs(DirsOptions{FS: mem, Paths: []string{path}}))
+			if l := must(d.Create(tp, topicID, Config{}, "", true)); path == "/a" {
+				must(l.AppendAsLeader(batch(1, 100, d.o.Now().UnixMilli()), 0, AppendOptions{}))
+			}
+			d.Abandon()
+		}
+		if c.idInB != nil {
+			if err := vfs.ReplaceFile(mem, "/b/t-0/"+PartitionMetadataName, c.idInB); err != nil {
+				t.Fatal(err)
+			}
+		}
+		d := must(OpenDirs(DirsOptions{FS: mem, Paths: []string{"/a", "/b"}}))
+		_, err := d.Load(t.Context(), func(_ kafka.TopicPartition, id [16]byte) Verdict {
+			v := c.verdict
+			v.Keep = id == topicID
+			return v
+		})
+		strays, loaded := 0, ""
+		for _, e := range slices.Concat(must(mem.ReadDir("/a")), must(mem.ReadDir("/b"))) {
+			if strings.HasSuffix(e.Name(), straySuffix) {
+				strays++
+			}
+		}
+		if l, ok := d.Log("t", 0); ok {
+			loaded = l.Dir()
+		}
+		if starts := c.want != ""; loaded != c.want || (err == nil) != starts || (strays == 1) != starts {
+			t.Errorf("%s: loaded %q, %d strays, error %v", name, loaded, strays, err)
+		}
+		d.Abandon()
+	}
+}
+
+// A replica that restarted at the leader's log start offset has no epoch, but must not give way to older records.
+func TestACopyWithoutAnEpochMayBeAhead(t *testing.T) {
+	t.Parallel()
+	mem, tp := vfs.NewMem(), kafka.TopicPartition{Topic: "t"}
+	for _, path := range []string{"/a", "/b"} {
+		d := must(OpenDirs(DirsOptions{FS: mem, Paths: []string{path}}))
+		if l := must(d.Create(tp, topicID, Config{}, "", true)); path == "/a" {
+			must(l.AppendAsLeader(batch(1, 100, d.o.Now().UnixMilli()), 3, AppendOptions{}))
+		} else if err := l.TruncateFullyAndStartAt(500, "test"); err != nil {
+			t.Fatal(err)
+		}
+		d.Abandon()
+	}
+	d := must(OpenDirs(DirsOptions{FS: mem, Paths: []string{"/a", "/b"}}))
+	defer d.Abandon()
+	if !d.mayBeAhead(tp, d.dirs[1], d.dirs[0]) {
+		t.Error("the copy that ends at 500 is not ahead of the one that ends at 1")
 	}
 }
 

@@ -77,7 +77,7 @@ func TestTruncatedSnapshotDoesNotReappear(t *testing.T) {
 	for seed := range uint64(20) {
 		y := x.fork(vfs.LoseSome, seed)
 		if y.exists(snapshotName(4)) {
-			t.Fatalf("seed %d: the snapshot of what was cut is back", seed)
+			t.Fatalf("seed %d: the snapshot of the truncated records is back", seed)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func FuzzOpen(f *testing.F) {
 		v := l.View()
 		d, err := v.Read(end, end+1, 1000, true)
 		if err != nil || d.Length == 0 {
-			t.Fatalf("read what was appended at %d: %v", end, err)
+			t.Fatalf("read the batch appended at %d: %v", end, err)
 		}
 		for _, ts := range []int64{0, ts0, 1 << 60} {
 			_, _, _ = v.OffsetForTime(ts, v.EndOffset) // a *CorruptError is fine

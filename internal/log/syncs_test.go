@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -100,5 +102,61 @@ func TestEvictionSyncsOutsideTheCacheLock(t *testing.T) {
 	}
 	if failed != 1 || stats.Open != minHandles || hs.Stats().Open != minHandles {
 		t.Errorf("%d files report the error, want 1; %+v during the sync, %+v after it", failed, stats, hs.Stats())
+	}
+}
+
+// A preallocated segment has a size without having records, so it must never survive a power loss without the topic ID.
+func TestTheTopicIDIsDurableBeforeAPreallocatedSegmentExists(t *testing.T) {
+	t.Parallel()
+	mem := vfs.NewMem()
+	fault, checked := vfs.NewFault(mem), false
+	d := must(OpenDirs(DirsOptions{FS: fault, Paths: []string{"/data"}}))
+	defer d.Abandon()
+	fault.Add(vfs.Rule{Kind: vfs.OpTruncate, Name: logName(0), Count: 1, Before: func() {
+		checked = true
+		if id, err := ReadPartitionMetadata(mem.CrashClone(vfs.LoseUnsynced, 0), "/data/t-0"); id != topicID {
+			t.Errorf("after power loss the topic ID is %v, error %v", id, err)
+		}
+	}})
+	must(d.Create(kafka.TopicPartition{Topic: "t"}, topicID, Config{Preallocate: true, SegmentBytes: 1 << 10}, "", true))
+	if !checked {
+		t.Error("no segment was preallocated")
+	}
+}
+
+func TestLoadRemovesAnUnwantedDirectoryOnlyIfItsCreationWasInterrupted(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		files  []string // all empty
+		strays int
+	}{
+		{nil, 0},
+		{[]string{PartitionMetadataName, PartitionMetadataName + ".tmp"}, 0},
+		{[]string{PartitionMetadataName, logName(0)}, 1},
+		{[]string{PartitionMetadataName + ".bak"}, 1},
+		{[]string{"orders-0/" + logName(0)}, 1}, // an operator's backup, with a name like a partition's
+	} {
+		mem := vfs.NewMem()
+		if err := mem.MkdirAll("/data/t-0", 0o755); err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range c.files {
+			if err := mem.MkdirAll(filepath.Dir("/data/t-0/"+name), 0o755); err != nil {
+				t.Fatal(err)
+			}
+			must(mem.OpenFile("/data/t-0/"+name, os.O_RDWR|os.O_CREATE, 0o644)).Close()
+		}
+		d := must(OpenDirs(DirsOptions{FS: mem, Paths: []string{"/data"}}))
+		must(d.Load(t.Context(), func(kafka.TopicPartition, [16]byte) Verdict { return Verdict{Reason: "deleted"} }))
+		d.Abandon()
+		var left []string
+		for _, e := range must(mem.ReadDir("/data")) {
+			if e.IsDir() {
+				left = append(left, e.Name())
+			}
+		}
+		if len(left) != c.strays || slices.Contains(left, "t-0") {
+			t.Errorf("files %v: directories %v are left, want %d strays", c.files, left, c.strays)
+		}
 	}
 }

@@ -374,7 +374,12 @@ func (v *verifier) epochs() error {
 		if first, any := c.Earliest(); !any || !ok && e.StartOffset < first.StartOffset {
 			continue // possibly below the log start offset
 		}
-		v.found(epoch.CheckpointName, e.StartOffset, "batches have leader epoch %d, the checkpoint says %v", e.Epoch, c)
+		advice := ""
+		if latest, _ := c.Latest(); latest.Epoch < e.Epoch && latest.StartOffset <= e.StartOffset {
+			advice = "; this is expected after a power loss, and the node adds the epoch when it starts"
+		}
+		v.found(epoch.CheckpointName, e.StartOffset, "batches have leader epoch %d, the checkpoint says %v%s", e.Epoch, c,
+			advice)
 	}
 	return nil
 }

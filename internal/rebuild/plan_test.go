@@ -252,6 +252,17 @@ func TestTopicsAndPartitionsOnlyOnTheDisksAreCreated(t *testing.T) {
 	}
 }
 
+func TestALeaderWithTwoCopiesIsAssignedTheMoreCompleteOne(t *testing.T) {
+	o := options(surviving(t), map[int32][]Replica{1: {}, 2: {orders(5, 9), orders(5, 20)}})
+	report, second := &o.Reports[1], kafka.UUID{8}
+	report.Replicas[1].Directory, report.LogDirectories = second, append(report.LogDirectories, second)
+	_, img := recovered(t, o)
+	p, _ := img.Partition("orders", 0)
+	if dir, _ := p.Directory(2); dir != second {
+		t.Errorf("the directory is %s, want %s", dir, second)
+	}
+}
+
 func TestTheLatestOfTwoTopicIDsIsKept(t *testing.T) {
 	other := Replica{Topic: "orders", TopicID: otherID}
 	for name, c := range map[string]struct {

@@ -279,9 +279,10 @@ func (p *planner) partition(
 	// If no replica was found, the lost one that is most likely to be complete leads when its disk returns.
 	likely := slices.Concat([]int32{before.Leader}, before.ISR, before.ELR, before.LastKnownELR, replicas)
 	gone := slices.IndexFunc(likely, func(id int32) bool { return p.diskLost(before, id) })
+	best := located{broker: metadata.NoLeader}
 	switch {
 	case len(found) > 0:
-		best := mostComplete(found, replicas)
+		best = mostComplete(found, replicas)
 		outcome.State, outcome.Leader, outcome.EndOffset = Recovered, best.broker, best.EndOffset
 		rec.ISR, outcome.undecided = []int32{best.broker}, undecided(found, best)
 	case gone >= 0:
@@ -293,7 +294,9 @@ func (p *planner) partition(
 	}
 	for _, id := range replicas {
 		dir, assigned := before.Directory(id)
-		if at := slices.IndexFunc(found, func(l located) bool { return l.broker == id }); at >= 0 {
+		if id == best.broker {
+			dir = best.Directory // a broker has two copies if a failed disk has returned
+		} else if at := slices.IndexFunc(found, func(l located) bool { return l.broker == id }); at >= 0 {
 			dir = found[at].Directory
 		} else if !assigned || !p.diskLost(before, id) {
 			dir = kafka.DirUnassigned

@@ -70,6 +70,8 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	}
 	return log.Verdict{
 		Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: m.checkTier(img, tp.Topic),
+		Assigned: m.o.Directories[directoryOf(state, m.o.BrokerID)],
+		Required: slices.Contains(slices.Concat(state.ISR, state.ELR, state.LastKnownELR), m.o.BrokerID),
 		LastCopy: true, // until findLeadersOfDamaged shows otherwise
 	}
 }
