@@ -53,6 +53,7 @@ type leaderEndpoint struct {
 	sent    []replica.FollowQuery // the positions that the session has
 	turn    int                   // counts full fetches
 	buf     []byte                // response buffer, reused across fetches
+	spare   []byte                // alternates with buf while a partition catches up
 	denied  denialLog
 }
 
@@ -137,7 +138,13 @@ func (l *leaderEndpoint) Fetch(ctx context.Context, requested []replica.FollowQu
 	if len(response.Topics) == 0 {
 		l.buf = nil // release the large catch-up buffer while idle
 	}
-	return l.handleResponse(response)
+	all, err := l.handleResponse(response)
+	if slices.ContainsFunc(all, func(a replica.Followed) bool { return a.Behind() }) {
+		l.buf, l.spare = l.spare, l.buf // the fetcher appends these records during the next fetch
+	} else {
+		l.spare = nil
+	}
+	return all, err
 }
 
 // Read implements replica.Peer. It fetches as the debugging consumer, which followers serve too, and which has no

@@ -255,6 +255,7 @@ type FollowEvent struct {
 	Response  core.FollowResponse
 	Step      core.FollowStep
 	Err       error
+	Deferred  bool // the next fetch was sent before the records were appended
 	// Leader is the leader's diverging epoch. Truncation is nil unless the follower truncates.
 	Leader     core.OffsetAndEpoch
 	Truncation *core.Truncation

@@ -3,16 +3,12 @@ package replica
 import (
 	"context"
 	"errors"
-	"fmt"
 	"hash/fnv"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -163,22 +159,9 @@ type fetcher struct {
 	lastInterrupt time.Time     // when a fetch was last interrupted
 	replan        bool          // parts, or the state of one, has changed since plan was made
 
-	plan fetchPlan // used by the fetcher's goroutine only
-}
-
-// replanInterval is the longest time for which a fetchPlan is used. Only the fetcher moves a follower's log end, but
-// retention moves its start.
-const replanInterval = 5 * time.Second
-
-// fetchPlan holds the partitions to fetch. Between rounds only the queries of those in the response are updated, so
-// that idle partitions cost little.
-type fetchPlan struct {
-	queries []FollowQuery
-	targets []fetchTarget // parallel to queries
-	index   map[kafka.TopicIDPartition]int
-	touched []int     // positions whose query is out of date, and whose log may await a flush
-	next    time.Time // when the first delayed partition is due; zero if none
-	made    time.Time
+	// These are used by the fetcher's goroutine only.
+	plan     fetchPlan
+	deferred []fetchResult // of the last response; appended while the next fetch is in flight
 }
 
 // fetchState is a fetcher's state for one partition.
@@ -237,69 +220,12 @@ func (f *fetcher) failed() (n int) {
 	return n
 }
 
-// fetchTarget is a partition in a fetch request, with its state.
-type fetchTarget struct {
-	p *Partition
-	s *fetchState
-}
-
-// updatePlan brings f.plan up to date.
-func (f *fetcher) updatePlan(now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	select {
-	case <-f.wake: // this request covers any added partitions
-	default:
-	}
-	plan, held := &f.plan, f.m.followerRate.pause(now)
-	age := now.Sub(plan.made)
-	current := !f.replan && held == 0 && plan.next.IsZero() && age >= 0 && age < replanInterval && len(plan.queries) > 0
-	for _, i := range plan.touched {
-		if current {
-			plan.queries[i], current = plan.targets[i].p.followQuery(f.key.leader)
-		}
-	}
-	if !current {
-		f.plan, f.replan = f.newPlan(now, held), false
-	}
-}
-
-// newPlan examines all partitions. held is the delay that the replication quota imposes. The caller holds mu.
-func (f *fetcher) newPlan(now time.Time, held time.Duration) fetchPlan {
-	plan := fetchPlan{made: now, index: make(map[kafka.TopicIDPartition]int, len(f.parts))}
-	delay := func(until time.Time) {
-		if plan.next.IsZero() || until.Before(plan.next) {
-			plan.next = until
-		}
-	}
-	due := make([]fetchTarget, 0, len(f.parts))
-	for p, s := range f.parts {
-		switch {
-		case s.stopped, s.rebuilding:
-		case held > 0 && !s.inSync && p.followerThrottled.Load() && !s.until.After(now.Add(held)):
-			delay(now.Add(held))
-		case s.until.After(now):
-			delay(s.until)
-		default:
-			due = append(due, fetchTarget{p, s})
-		}
-	}
-	slices.SortFunc(due, func(a, b fetchTarget) int { return comparePartitions(a.p, b.p) })
-	plan.targets, plan.queries = due[:0], make([]FollowQuery, 0, len(due))
-	for _, a := range due {
-		if q, ok := a.p.followQuery(f.key.leader); ok {
-			plan.index[a.p.key()], plan.touched = len(plan.queries), append(plan.touched, len(plan.queries))
-			plan.queries, plan.targets = append(plan.queries, q), append(plan.targets, a)
-		}
-	}
-	return plan
-}
-
 // round sends one fetch and processes the response. It returns false if there was nothing to fetch.
 func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	f.updatePlan(f.m.now())
 	next := f.plan.next
 	if len(f.plan.queries) == 0 {
+		f.deferred = nil
 		f.idle(ctx, next)
 		return false
 	}
@@ -307,16 +233,27 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 		return true // a flush may have failed, or a role changed
 	}
 	f.plan.touched = nil
+	deferred := f.plan.fetchAfter(f.deferred)
+	f.deferred = nil
 	fetching, interrupt := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		for i := range deferred {
+			deferred[i].apply()
+		}
 		f.interruptOnChange(fetching, interrupt, next)
 	}()
 	responses, err := leader.Fetch(fetching, f.plan.queries)
 	interrupted := fetching.Err() != nil
 	interrupt()
 	<-done
+	for _, t := range deferred {
+		f.finish(ctx, leader, t)
+		if t.step != core.FollowAppend { // a stale response would reset the partition's backoff
+			responses = slices.DeleteFunc(responses, func(a Followed) bool { return a.key() == t.a.key() })
+		}
+	}
 	if err != nil {
 		if !interrupted {
 			f.leaderFailed(ctx, err)
@@ -385,100 +322,82 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 	f.idle(ctx, f.m.now().Add(f.interval))
 }
 
-// processResponse applies a fetch response to each partition.
+// fetchResult is one partition of a fetch response, and the outcome of applying it.
+type fetchResult struct {
+	fetchTarget
+	q    FollowQuery
+	a    *Followed
+	step core.FollowStep
+	err  error
+	// deferred is set if the response is applied while the next fetch is in flight.
+	deferred bool
+}
+
+func (t *fetchResult) apply() { t.step, t.err = t.p.applyFetched(t.q, t.a) }
+
+// processResponse applies a fetch response to each partition, or defers that to the next round; see offsetAfter.
 func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses []Followed) {
 	plan, seen := &f.plan, make(map[int]bool, len(responses))
-	type partitionResult struct {
-		fetchTarget
-		q    *FollowQuery
-		a    *Followed
-		step core.FollowStep
-		err  error
-	}
-	take := func(t *partitionResult) { t.step, t.err = t.p.applyFetched(*t.q, t.a) }
-	all := make([]partitionResult, 0, len(responses))
-	var syncing []*partitionResult // these start a leader epoch, which needs an fsync
+	all := make([]fetchResult, 0, len(responses))
+	var syncing []*fetchResult // these start a leader epoch, which needs an fsync
 	for i := range responses {
 		a := &responses[i]
-		k, ok := plan.index[kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}]
+		k, ok := plan.index[a.key()]
 		if !ok || seen[k] { // ignore duplicates, so that each log has one writer
 			continue
 		}
 		seen[k], plan.touched = true, append(plan.touched, k)
-		all = append(all, partitionResult{fetchTarget: plan.targets[k], q: &plan.queries[k], a: a})
-		if t := &all[len(all)-1]; len(a.Records) > 0 && !t.s.triedSkip && t.p.maySkipUploaded() {
+		t := fetchResult{fetchTarget: plan.targets[k], q: plan.queries[k], a: a}
+		skips := len(a.Records) > 0 && !t.s.triedSkip && t.p.maySkipUploaded()
+		// A retry must repeat its offset, which makes the leader verify its own records; see checkRefetch.
+		if _, behind := offsetAfter(t.q, a); behind && !skips && t.s.pause == 0 && !t.p.followerThrottled.Load() {
+			t.deferred = true
+			f.deferred = append(f.deferred, t)
+			continue
+		}
+		all = append(all, t)
+		switch t := &all[len(all)-1]; {
+		case skips:
 			t.step = core.FollowTiered
-		} else if len(a.Records) >= record.HeaderSize &&
-			record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
+		case len(a.Records) >= record.HeaderSize && record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch:
 			syncing = append(syncing, t)
-		} else {
-			take(t)
+		default:
+			t.apply()
 		}
 	}
-	forEachParallel(syncing, take)
+	forEachParallel(syncing, (*fetchResult).apply)
 	throttled := 0
 	for _, t := range all {
 		if t.p.followerThrottled.Load() {
 			throttled += len(t.a.Records)
 		}
-		if t.step == core.FollowRange {
-			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
-		}
-		f.m.notifyFollow(FollowEvent{Partition: t.p, Response: t.a.FollowResponse, Step: t.step, Err: t.err})
-		if t.step == core.FollowTiered && t.p.remote.Load() != nil {
-			f.rebuild(ctx, t.fetchTarget, *t.q)
-			continue
-		}
-		f.updateState(t.fetchTarget, t.step, t.err)
-		if t.step == core.FollowAppend {
-			f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
-		}
+		f.finish(ctx, leader, t)
 	}
 	f.m.followerRate.charge(throttled, f.m.now())
+}
+
+// finish takes the step that applying a response has left to do, and updates the partition's state.
+func (f *fetcher) finish(ctx context.Context, leader Leader, t fetchResult) {
+	if t.step == core.FollowRange {
+		t.step, t.err = f.outOfRange(ctx, leader, t.q, t.p)
+	}
+	f.m.notifyFollow(FollowEvent{
+		Partition: t.p, Response: t.a.FollowResponse, Step: t.step, Err: t.err, Deferred: t.deferred,
+	})
+	if t.step == core.FollowTiered && t.p.remote.Load() != nil {
+		f.rebuild(ctx, t.fetchTarget, t.q)
+		return
+	}
+	f.updateState(t.fetchTarget, t.step, t.err)
+	if t.step == core.FollowAppend {
+		f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
+	}
 }
 
 func (f *fetcher) setInSync(s *fetchState, inSync bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s.inSync = inSync
-}
-
-// awaitFlushes waits for the flushes that flush.messages requires, because the next fetch offset acknowledges all
-// appended records, including those from an earlier leader. The flushes run in parallel.
-func (plan *fetchPlan) awaitFlushes(ctx context.Context) (waited bool) {
-	var all []*Partition
-	for _, i := range plan.touched {
-		if p := plan.targets[i].p; p.followerFlushPending() {
-			all = append(all, p)
-		}
-	}
-	if len(all) == 0 {
-		return false
-	}
-	woken := newSignal()
-	watches := make([]watch, len(all))
-	defer func() {
-		for i := range watches {
-			watches[i].remove()
-		}
-	}()
-	for i, p := range all {
-		watches[i] = watch{kind: boundAny, waiter: woken}
-		p.wait.add(&watches[i])
-	}
-	for ctx.Err() == nil && slices.ContainsFunc(all, (*Partition).followerFlushPending) {
-		select {
-		case <-woken:
-		case <-ctx.Done():
-		}
-	}
-	return true
-}
-
-// followerFlushPending reports whether this is a follower with records awaiting a required flush.
-func (p *Partition) followerFlushPending() bool {
-	pos := p.Positions()
-	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == core.RoleFollower
 }
 
 // updateState updates a partition's backoff after a response and logs any new error.
@@ -546,262 +465,4 @@ func fetchRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earl
 	}
 	first, err := leader.Offset(ctx, q, core.EarliestTimestamp)
 	return last.Offset, first.Offset, err
-}
-
-// followQuery returns the partition's next fetch. ok is false unless it follows leader.
-func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
-	if p.Err() != nil {
-		return q, false
-	}
-	role, v := p.roleAndView()
-	defer v.Release()
-	if role.Kind != core.RoleFollower || role.Leader != leader {
-		return q, false
-	}
-	q = FollowQuery{Topic: p.topic, TopicID: p.topicID, Partition: p.id, LogStart: v.LogStartOffset}
-	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, role.LeaderEpoch, core.NoEpoch
-	if latest, known := v.Epochs.Latest(); known {
-		q.LastFetchedEpoch = latest.Epoch
-	}
-	return q, true
-}
-
-// applyFetched applies the leader's response to q, unless the fetch position has changed since.
-func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step core.FollowStep, err error) {
-	now, ok := p.followQuery(p.Role().Leader)
-	if !ok {
-		return core.FollowIgnore, nil
-	}
-	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowResponse); step {
-	case core.FollowAppend:
-		return p.appendFollowed(q, a)
-	case core.FollowTruncate:
-		return p.truncateFollowed(q, a.DivergingEpoch)
-	default:
-		return step, a.Err
-	}
-}
-
-// asFollower runs f under roleMu if the partition is still a follower in q's leader epoch. If f may truncate, set
-// truncates to wake all waiters.
-func (p *Partition) asFollower(q FollowQuery, truncates bool, f func() error) (core.FollowStep, error) {
-	p.roleMu.RLock()
-	role := p.role.Load()
-	if p.Err() != nil || role.Kind != core.RoleFollower || role.LeaderEpoch != q.CurrentLeaderEpoch {
-		p.roleMu.RUnlock()
-		return core.FollowIgnore, nil
-	}
-	err := f()
-	p.roleMu.RUnlock()
-	if truncates {
-		p.wait.all()
-	} else {
-		p.wakeWaiters()
-	}
-	if err == nil {
-		return core.FollowAppend, nil
-	}
-	err = p.failedIO(err)
-	var corrupt *record.CorruptError
-	if errors.As(err, &corrupt) {
-		return core.FollowBackoff, err // nothing was appended; the corruption may be transient
-	}
-	if log.IsFull(err) || errors.Is(err, errRebuildInSync) || errors.Is(err, log.ErrNeedsRepair) {
-		return core.FollowBackoff, err // the log is intact, and the cause is temporary
-	}
-	return core.FollowFail, err
-}
-
-// storeFollowed appends the leader's records. It rejects batches that do not continue the local log, with an error that
-// describes both sides.
-func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
-	err := appendReplicated(p.log(), (*log.Log).AppendAsFollowerDeferred, a.Records, q.CurrentLeaderEpoch, a.LogStart)
-	if err == nil {
-		return nil
-	}
-	var offset *log.UnexpectedOffsetError
-	var epoch *log.UnexpectedEpochError
-	if !errors.As(err, &epoch) && !errors.As(err, &offset) {
-		return err
-	}
-	return fmt.Errorf(
-		"fetched from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
-		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(a.Records), p.describeLog(), err)
-}
-
-// appendReplicated appends a source log's records using add. If l ends inside the first batch, l restarts at that
-// batch's base offset, provided that no data is lost: l is empty or entirely below the source's logStart.
-func appendReplicated(
-	l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32,
-	logStart int64,
-) error {
-	_, err := add(l, records, leaderEpoch)
-	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
-		return err
-	}
-	v := l.View()
-	pos, first := positionsOf(v), record.Batch(records)
-	v.Release()
-	if max(pos.LogStart, logStart) < pos.End || first.BaseOffset() >= pos.End || first.LastOffset() < pos.End {
-		return err
-	}
-	if err := l.TruncateFullyAndStartAt(first.BaseOffset(), "the leader's first batch begins earlier"); err != nil {
-		return err
-	}
-	_, err = add(l, records, leaderEpoch)
-	return err
-}
-
-// evidenceBatches limits the batches and epochs listed in a log mismatch error.
-const evidenceBatches = 8
-
-// describeSent lists the batches that a leader sent, by offsets and epoch.
-func describeSent(records []byte) string {
-	var all []string
-	more := 0
-	for b, err := range record.Batches(records) {
-		if err != nil {
-			break
-		}
-		if len(all) == evidenceBatches {
-			more++
-			continue
-		}
-		all = append(all, fmt.Sprintf("%d-%d epoch %d", b.BaseOffset(), b.LastOffset(), b.PartitionLeaderEpoch()))
-	}
-	if more > 0 {
-		all = append(all, fmt.Sprintf("and %d batches more", more))
-	}
-	return "[" + strings.Join(all, ", ") + "]"
-}
-
-// describeLog formats the log's offsets and latest epoch entries.
-func (p *Partition) describeLog() string {
-	v := p.log().View()
-	defer v.Release()
-	entries := v.Epochs.Entries()
-	var epochs []string
-	for _, e := range entries[max(0, len(entries)-evidenceBatches):] {
-		epochs = append(epochs, fmt.Sprintf("%d:%d", e.Epoch, e.StartOffset))
-	}
-	return fmt.Sprintf("log start %d, high watermark %d, end offset %d, epochs {%s}", v.LogStartOffset, v.HighWatermark,
-		v.EndOffset, strings.Join(epochs, ", "))
-}
-
-// appendFollowed appends the leader's records, then updates the high watermark, then the log start offset.
-func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep, error) {
-	var wait error
-	step, err := p.asFollower(q, a.Removal.End > 0, func() error {
-		if ok, err := p.prepareCopy(p.log(), a); !ok || err != nil {
-			return err
-		}
-		if q.LastFetchedEpoch == core.NoEpoch && endsInRemoteTier(p.Positions()) {
-			wait = core.ErrEpochsLost // the leader could not check for divergence
-		} else if len(a.Records) > 0 {
-			if err := p.storeFollowed(q, a); err != nil {
-				return err
-			}
-			if p.Positions().End == q.FetchOffset {
-				wait = errAhead // avoid a busy loop until the metadata arrives
-			}
-		}
-		if a.HighWatermark >= 0 {
-			p.log().SetHighWatermark(core.FollowerHighWatermark(a.HighWatermark, p.Positions()))
-		}
-		if start, ok := core.FollowerLogStart(a.LogStart, p.Positions()); ok {
-			return p.log().AdvanceLogStart(start, "the leader's log start")
-		}
-		return nil
-	})
-	if wait != nil && err == nil && step == core.FollowAppend {
-		return core.FollowBackoff, wait
-	}
-	return step, err
-}
-
-// errAhead means that a response held only batches of a newer leader epoch (KAFKA-18723), or one partial batch.
-var errAhead = errors.New("fetched records have a leader epoch newer than this broker's metadata")
-
-// truncateFollowed truncates the log at the point where it diverges from the leader's.
-func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoch) (core.FollowStep, error) {
-	if p.epochLost(diverging.Epoch) {
-		return core.FollowBackoff, core.ErrEpochsLost
-	}
-	return p.asFollower(q, true, func() error {
-		v := p.log().View()
-		pos, epochs := positionsOf(v), v.Epochs
-		v.Release()
-		truncation := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
-		p.m.notifyFollow(FollowEvent{
-			Partition: p, Response: core.FollowResponse{Diverging: true}, Step: core.FollowTruncate, Leader: diverging,
-			Truncation: &truncation,
-		})
-		p.logTruncation(q, pos, truncation.To, diverging)
-		return p.truncateDiverged(p.log(), truncation.To, "the leader's history differs")
-	})
-}
-
-// logTruncation logs and counts an upcoming truncation. Truncating below the high watermark loses committed records,
-// and happens only after an unclean election or disk loss.
-func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
-	if to >= pos.End || pos.LogStart == pos.End {
-		return
-	}
-	p.m.events.countTruncation(pos, to)
-	line := []any{"topic", p.topic, "partition", p.id, "leader", p.Role().Leader, "leaderEpoch", q.CurrentLeaderEpoch,
-		"from", pos.End, "to", to,
-		"highWatermark", pos.HighWatermark, "lastEpoch", q.LastFetchedEpoch, "leadersEpoch", leader.Epoch,
-		"leadersEndOffset", leader.Offset,
-		"cause", "the leader's history differs"}
-	if to < pos.HighWatermark {
-		p.m.o.Logger.Warn("truncating below the high watermark: records that were acknowledged are lost", line...)
-		return
-	}
-	p.m.o.Logger.Info("truncating to match the leader", line...)
-}
-
-// applyRange truncates or resets the log to fit the leader's offset range after OFFSET_OUT_OF_RANGE.
-func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.FollowStep, error) {
-	var wait error
-	step, err := p.asFollower(q, true, func() error {
-		pos := p.Positions()
-		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
-		case core.RangeTruncate:
-			p.m.events.countTruncation(pos, to)
-			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id,
-				"from", pos.End, "to", to,
-				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
-			return p.truncateDiverged(p.log(), to, "the leader's log ends earlier")
-		case core.RangeStartOver:
-			p.m.o.Logger.Info("log end offset is below the leader's log start offset; resetting the log",
-				"topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
-				"leaderEpoch", q.CurrentLeaderEpoch, "cause", "too far behind")
-			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
-		case core.RangeUnknown:
-			wait = errRangeUnknown
-		case core.RangeContinue:
-			wait = errInRange
-		}
-		return nil
-	})
-	if wait != nil && err == nil && step == core.FollowAppend {
-		return core.FollowBackoff, wait
-	}
-	return step, err
-}
-
-// errInRange means that the leader's range changed after the fetch, or that the leader lost its epoch cache (T10), in
-// which case the error persists.
-var errInRange = errors.New("leader returned OFFSET_OUT_OF_RANGE for an offset within its log")
-
-var errRangeUnknown = errors.New("leader's log start or end offset is unknown")
-
-func comparePartitions(a, b *Partition) int {
-	if a.topic != b.topic {
-		if a.topic < b.topic {
-			return -1
-		}
-		return 1
-	}
-	return int(a.id) - int(b.id)
 }

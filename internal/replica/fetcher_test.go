@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 // fakeLeader is broker 2's endpoint for an in-process leader. It records the requests.
@@ -145,6 +146,20 @@ func newPair(t *testing.T) *pair {
 	p.l.register(1, 2)
 	p.f.register(1, 2)
 	return p
+}
+
+// faultyFollower restarts the follower on a file system that can inject faults.
+func (p *pair) faultyFollower() *vfs.Fault {
+	fault := vfs.NewFault(p.f.fs)
+	p.f.files = fault
+	if err := p.f.m.Close(p.f.t.Context(), -1); err != nil {
+		p.f.t.Fatal(err)
+	}
+	p.f.start(func(o *Options) {
+		o.BrokerID = 2
+		o.Leader = func(int32) Leader { return p.line }
+	})
+	return fault
 }
 
 // epochEntry is a leader epoch and its start offset.

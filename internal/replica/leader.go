@@ -5,6 +5,7 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -13,7 +14,7 @@ import (
 type Leader interface {
 	// Fetch long-polls for records at the given positions, which it must not retain. Repeated calls must not starve
 	// any partition. Unchanged partitions may be omitted. The error applies to the whole request. Records are valid until
-	// the next call. Canceling ctx abandons the request.
+	// the next call or, if any partition is Behind, the one after it. Canceling ctx abandons the request.
 	Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error)
 	// Offset returns the offset and epoch for LatestTimestamp, EarliestTimestamp, EarliestLocalTimestamp or
 	// EarliestPendingUploadTimestamp. Either may be -1 (unknown).
@@ -43,4 +44,13 @@ type Followed struct {
 	LogStart       int64               // the leader's, -1 unknown
 	Removal        log.Removal         // the leader's, if the fetch offset is below its end; otherwise zero
 	Records        []byte              // raw batches; the last may be partial
+}
+
+// Behind reports whether the records begin below the leader's high watermark, as for a replica that is catching up.
+func (a *Followed) Behind() bool {
+	return len(a.Records) >= record.HeaderSize && record.Batch(a.Records).BaseOffset() < a.HighWatermark
+}
+
+func (a *Followed) key() kafka.TopicIDPartition {
+	return kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}
 }

@@ -103,15 +103,7 @@ func sizedBatch(size int) []byte {
 func TestFollowerFlushesInParallel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		fault := vfs.NewFault(p.f.fs)
-		p.f.files = fault
-		if err := p.f.m.Close(t.Context(), -1); err != nil {
-			t.Fatal(err)
-		}
-		p.f.start(func(o *Options) {
-			o.BrokerID = 2
-			o.Leader = func(int32) Leader { return p.line }
-		})
+		fault := p.faultyFollower()
 		var at, most atomic.Int64
 		fault.Add(vfs.Rule{Kind: vfs.OpSync, Name: "00000000000000000000.log", Count: -1, Before: func() {
 			for now := at.Add(1); ; {

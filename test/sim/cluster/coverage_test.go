@@ -17,6 +17,7 @@ import (
 var required = []string{
 	"follow: records appended",
 	"follow: diverging epoch",
+	"follow: appended during the next fetch",
 	"follow: offset out of range (1)",
 	"follow: moved to tiered storage (109)",
 	"follow: fenced epoch (74), stopped",
@@ -89,6 +90,9 @@ func (c *coverage) followed(e replica.FollowEvent) {
 			c.hit("truncate: only a leader epoch without records")
 		}
 		return
+	}
+	if e.Deferred {
+		c.hit("follow: appended during the next fetch")
 	}
 	switch err := e.Response.Err; {
 	case e.Response.Diverging && e.Step != core.FollowIgnore:
