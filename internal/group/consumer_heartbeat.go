@@ -418,10 +418,10 @@ func consumerTombstones(group, member string) []Record {
 func (b *heartbeatUpdate) raiseEpoch() {
 	soft := b.s.softConsumer(b.g.id)
 	b.epoch, b.hash = b.g.groupEpoch()
-	if b.raise || soft.checked != b.s.image || soft.hash != b.hash { // hashes differ after a failed write
+	if b.raise || soft.checked != b.s.topology || soft.hash != b.hash { // hashes differ after a failed write
 		hash := b.s.topicsHash(b.topics())
 		b.raise = b.raise || hash != b.hash
-		b.hash, soft.hash, soft.checked = hash, hash, b.s.image
+		b.hash, soft.hash, soft.checked = hash, hash, b.s.topology
 	}
 	if b.raise {
 		b.epoch++

@@ -25,7 +25,7 @@ func (s *Shard) consumerSettings(group string) ConsumerSettings {
 // A softConsumer is the unreplicated state of a consumer group.
 type softConsumer struct {
 	timers  map[string]*memberTimers // by member id
-	checked *metadata.Image          // the image from which hash was computed
+	checked int64                    // the Shard.topology for which hash was computed
 	hash    int64
 	regexes regexRefresh
 	expiry  nextExpiry
@@ -297,7 +297,7 @@ func (s *Shard) topicsHash(names map[string]int) int64 {
 	return int64(h.Sum64())
 }
 
-// topicHash returns a topic's hash. It is cached per image, because it scans all partitions and every join needs it.
+// topicHash returns a topic's hash. It is cached, because it scans all partitions and every join needs it.
 func (s *Shard) topicHash(topic *metadata.Topic) []byte {
 	if sum, ok := s.topicHashes[topic.ID]; ok {
 		return sum

@@ -127,7 +127,8 @@ type Effects = shard.Effects[Record]
 type Shard struct {
 	config      Config
 	image       *metadata.Image       // latest cluster metadata
-	topicHashes map[kafka.UUID][]byte // cache for image
+	topology    int64                 // counts the images that changed topics or brokers, from 1
+	topicHashes map[kafka.UUID][]byte // cache for topology
 	replicated  *replicated
 	soft        softState
 	held        *shard.Account
@@ -162,6 +163,7 @@ func NewShard(config Config) *Shard {
 		config:      config.withDefaults(),
 		held:        h,
 		image:       metadata.EmptyImage(),
+		topology:    1,
 		topicHashes: map[kafka.UUID][]byte{},
 		replicated:  newReplicated(h),
 		soft:        newSoftState(),
@@ -170,10 +172,11 @@ func NewShard(config Config) *Shard {
 
 // SetImage sets the metadata from which topics and group settings are read. The runtime calls it before each event.
 func (s *Shard) SetImage(image *metadata.Image) {
-	if image != s.image {
-		s.image = image
+	if !image.SameTopology(s.image) { // an idle controller publishes a new image twice a second
+		s.topology++
 		clear(s.topicHashes)
 	}
+	s.image = image
 }
 
 // Replay applies the record at offset. It is called during a load, and immediately for each record in the shard's

@@ -69,6 +69,12 @@ func (i *Image) Stable() *Image {
 	return i
 }
 
+// SameTopology reports whether no record between the two images has changed a topic, a partition or a broker. It takes
+// constant time, and is false for equal content that was built separately.
+func (i *Image) SameTopology(other *Image) bool {
+	return i.topics.root == other.topics.root && i.brokers.root == other.brokers.root
+}
+
 // MetadataVersion returns the finalized metadata.version, or 0.
 func (i *Image) MetadataVersion() Level {
 	n, _ := i.features.Get(FeatureMetadataVersion)

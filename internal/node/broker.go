@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/broker"
@@ -243,8 +244,22 @@ func memberSettings(values config.Values, typ string) group.ConsumerSettings {
 
 // groupSettings returns a function that resolves the settings of a consumer or share group.
 func groupSettings(static *config.Broker, nodeID int32, typ string) func(*metadata.Image, string) group.ConsumerSettings {
+	// Every heartbeat needs the settings, and most groups have none of their own.
+	type defaults struct {
+		image    *metadata.Image
+		settings group.ConsumerSettings
+	}
+	var cached atomic.Pointer[defaults]
 	return func(image *metadata.Image, id string) group.ConsumerSettings {
-		return memberSettings(groupValues(image, static, nodeID, id), typ)
+		plain := len(image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})) == 0
+		if d := cached.Load(); plain && d != nil && d.image == image {
+			return d.settings
+		}
+		settings := memberSettings(groupValues(image, static, nodeID, id), typ)
+		if plain {
+			cached.Store(&defaults{image, settings})
+		}
+		return settings
 	}
 }
 
