@@ -25,6 +25,9 @@ type crowd struct {
 	conns     chan *probe.Conn // idle connections
 	share     int              // expected partitions per member
 	satisfied atomic.Int64     // members that have acknowledged their share
+	// even makes each member return to the phase at which it joined. The backlog of the joins leaves the heartbeats in
+	// bursts, whose size differs between brokers and would decide the steady latency.
+	even atomic.Bool
 
 	mu        sync.Mutex
 	latencies []time.Duration
@@ -86,11 +89,18 @@ func (b *bench) crowd(s server, groups, members, share int) (map[string]float64,
 	})
 	whole := time.Since(began)
 	joining := c.takeLatencies()
+	pause := func(d time.Duration) {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+	c.even.Store(true)
+	pause(2 * heartbeatInterval)
+	c.takeLatencies()
 	before, errBefore := probe.CPU(s.pid())
-	select {
-	case <-ctx.Done():
+	if pause(sessionTimeout); ctx.Err() != nil {
 		return nil, context.Cause(ctx)
-	case <-time.After(sessionTimeout + heartbeatInterval):
 	}
 	after, errAfter := probe.CPU(s.pid())
 	peak, errPeak := probe.PeakRSS(s.pid())
@@ -116,6 +126,7 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: crowdTopics,
 		Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
+	joins := time.Now().Add(wait)
 	for owned, counted := 0, false; ; {
 		select {
 		case <-ctx.Done():
@@ -132,6 +143,9 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 			if owned == c.share && !counted {
 				c.satisfied.Add(1)
 				counted = true
+			}
+			if c.even.Load() {
+				wait -= time.Since(joins) % wait
 			}
 			continue
 		}

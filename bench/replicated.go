@@ -247,7 +247,8 @@ func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 		}
 		has := int64(0)
 		reaches := func(want int64) error {
-			return b.until("the new replica", func() (bool, error) {
+			// The whole copy takes about 200 ms.
+			return b.poll("the new replica", 2*time.Millisecond, func() (bool, error) {
 				if info, err := os.Stat(segment(c.members[1])); err == nil {
 					has = info.Size()
 				}

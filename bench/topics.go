@@ -104,6 +104,11 @@ func partitionDirs(s server, topic string) (dirs []string, err error) {
 
 // until tries ok every few milliseconds.
 func (b *bench) until(what string, ok func() (bool, error)) error {
+	return b.poll(what, 20*time.Millisecond, ok)
+}
+
+// poll is like until, with a given interval between checks.
+func (b *bench) poll(what string, interval time.Duration, ok func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(b.ctx, adminTimeout)
 	defer cancel()
 	for {
@@ -114,7 +119,7 @@ func (b *bench) until(what string, ok func() (bool, error)) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s: %w", what, ctx.Err())
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(interval):
 		}
 	}
 }
