@@ -157,7 +157,7 @@ func TestRecreatedTopicInvalidatesPosition(t *testing.T) {
 	for _, policy := range []ResetPolicy{ResetEarliest, ResetNone} {
 		m := machineAt(&machineConfig{policy: policy}, leaderAndEpoch{1, epoch(0)}, Position{1000, epoch(0)})
 		if eff := m.onMetadata(leaderAndEpoch{1, epoch(0)}, [16]byte{2}); !eff.discard {
-			t.Error("what was fetched of the old one is kept")
+			t.Error("records fetched from the old one are kept")
 		}
 		var events []ResetEvent
 		for _, offset := range []int64{0, 1200} {

@@ -48,14 +48,12 @@ func manageMemory(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-collected:
-			// A limit that lagged behind a growing heap would keep the collector running. The margin is smaller here, so
-			// that a burst of requests stays within the floor.
 			collected = afterCollection()
 			m.read()
-			limit = max(limit, 2*(m.live+m.stacks)-32<<20)
+			limit = m.raisedLimit(limit)
 		case now := <-ticker.C:
 			m.read()
-			limit = 2*(m.live+m.stacks) + 64<<20
+			limit = m.limit()
 			if m.allocated-allocated < quietBytes && m.wasteful() && now.Sub(released) >= releaseInterval {
 				debug.FreeOSMemory()
 				released = now
@@ -89,6 +87,13 @@ func (m *memoryUse) read() {
 	value := func(i int) int64 { return int64(s[i].Value.Uint64()) }
 	m.live, m.held, m.allocated, m.stacks = value(0), value(1)+value(2)+value(3), value(4), value(5)
 }
+
+// limit returns the soft memory limit for this use.
+func (m *memoryUse) limit() int64 { return 2*(m.live+m.stacks) + 64<<20 }
+
+// raisedLimit returns the limit after a collection. One that lagged behind a growing heap would keep the collector
+// running. The margin is smaller than that of limit, so that a burst of requests stays within memoryFloor.
+func (m *memoryUse) raisedLimit(current int64) int64 { return max(current, m.limit()-96<<20) }
 
 func (m *memoryUse) wasteful() bool { return m.held-m.live > max(wasteFloor, m.live/2) }
 

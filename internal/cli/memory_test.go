@@ -2,6 +2,7 @@ package cli
 
 import (
 	"math"
+	"runtime"
 	"testing"
 	"testing/fstest"
 )
@@ -27,4 +28,16 @@ func TestSystemMemoryLimitIsTheLowestThatApplies(t *testing.T) {
 			t.Errorf("%v: %d, want %d", files, got, want)
 		}
 	}
+}
+
+func TestTheMemoryLimitFollowsAGrowingHeapButNotABurst(t *testing.T) {
+	t.Parallel()
+	for live, want := range map[int64]int64{0: memoryFloor, 80 << 20: memoryFloor, 1 << 30: 2<<30 - 32<<20} {
+		if got := (&memoryUse{live: live}).raisedLimit(memoryFloor); got != want {
+			t.Errorf("%d bytes live: limit %d, want %d", live, got, want)
+		}
+	}
+	collected := afterCollection()
+	runtime.GC()
+	<-collected
 }

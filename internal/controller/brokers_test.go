@@ -582,7 +582,7 @@ func TestM031_cordoned_broker(t *testing.T) {
 	}
 	if p := k.partition("before", 0); p.Leader != 1 || !slices.Equal(p.ISR, []int32{1, 2}) ||
 		!slices.Equal(p.Replicas, []int32{1, 2}) {
-		t.Errorf("what was there: %+v", p)
+		t.Errorf("the existing partition: %+v", p)
 	}
 	if r := k.must(k.heartbeat(1, nil)); len(r.Records) > 0 {
 		t.Errorf("a heartbeat that says nothing of it: %s", kinds(r.Records))

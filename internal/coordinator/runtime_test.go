@@ -369,7 +369,7 @@ func TestWritesLargerThanABatch(t *testing.T) {
 			t.Fatalf("%v, %+v, %d batches", err, commitError(reply), p.count())
 		}
 		if fetched, err := r.OffsetFetch(t.Context(), fetchOf("g"), true); err != nil || len(fetched.Topics) != 0 {
-			t.Errorf("what was rejected is there: %+v, %v", fetched, err)
+			t.Errorf("the rejected commit is visible: %+v, %v", fetched, err)
 		}
 		for i := range int32(60) {
 			if reply, err := r.OffsetCommit(t.Context(), commitOf("g", i, 1, 1)); err != nil ||

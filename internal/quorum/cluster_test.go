@@ -527,7 +527,7 @@ func TestHostDeposedByCommittedEntries(t *testing.T) {
 	}
 	if img := h.core.machine.controller.Image(); img.Offset() != h.core.node.applied.EndOffset-1 ||
 		img.MetadataVersion() != 0 {
-		t.Errorf("image at offset %d of level %d holds what was replaced", img.Offset(), img.MetadataVersion())
+		t.Errorf("image at offset %d of level %d holds replaced records", img.Offset(), img.MetadataVersion())
 	}
 }
 
@@ -589,7 +589,7 @@ func TestReadWaitsForLeadershipConfirmation(t *testing.T) {
 		t.Errorf("a majority follows, and the response is %v, %v", first.reply, first.err)
 	}
 	if answered(second) {
-		t.Error("what was asked before it came answers for a later request")
+		t.Error("the response to an earlier query served a later request")
 	}
 	step(&pb.Message{Type: pb.MsgHeartbeat.Enum(), Term: new(uint64(2))})
 	if !answered(second) || !errors.Is(second.err, ErrNotController) {

@@ -525,7 +525,7 @@ func TestT040_failed_append(t *testing.T) {
 	r.want("add", r.add("tx", 4000, 0, Version2, "p0"), "0")
 	r.fail = shard.ErrCoordinatorNotAvailable
 	r.want("end", r.end("tx", 4000, 0, Version2, true), "15")
-	r.want("markers of what was not decided", r.out(), "")
+	r.want("markers of an undecided transaction", r.out(), "")
 	r.want("end again", r.end("tx", 4000, 0, Version2, true), "(4000,1)")
 	r.fail = shard.ErrCoordinatorNotAvailable
 	r.mark()

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"math"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -83,9 +84,10 @@ func SetSilentBrokers(req *kmsg.BrokerHeartbeatRequest, all []SilentBroker) {
 func SilentBrokers(req *kmsg.BrokerHeartbeatRequest) (all []SilentBroker) {
 	field := taggedField(&req.UnknownTags, tagSilentBrokers)
 	for ; len(field) >= silentBrokerBytes && len(all) < maxSilentBrokers; field = field[silentBrokerBytes:] {
+		ms := min(binary.BigEndian.Uint64(field[12:]), math.MaxInt32) // more could overflow
 		all = append(all, SilentBroker{
 			ID: int32(binary.BigEndian.Uint32(field)), Epoch: int64(binary.BigEndian.Uint64(field[4:])),
-			For: time.Duration(binary.BigEndian.Uint64(field[12:])) * time.Millisecond,
+			For: time.Duration(ms) * time.Millisecond,
 		})
 	}
 	return all

@@ -62,7 +62,7 @@ func fill(t *testing.T, dir string) string {
 	return name
 }
 
-// filler writes records with one connection and remembers what was acknowledged.
+// filler writes records with one connection and remembers the acknowledged ones.
 type filler struct {
 	t       *testing.T
 	n       *node

@@ -283,6 +283,32 @@ func TestHostsBlackHole(t *testing.T) {
 	}
 }
 
+// A host that drops all packets is fenced on the reports of its neighbors, long before its session expires.
+func TestHostsVanishedHostIsFencedEarly(t *testing.T) {
+	t.Parallel()
+	c := newHosts(t, 0, "broker.session.timeout.ms=120000", "broker.unresponsive.timeout.ms=2000")
+	c.start()
+	c.roundTrip("before", 3)
+	lost := (c.active() + 1) % 3
+	c.network.isolate(lost + 1)
+	c.awaitFenced(lost)
+	if logs := c.logs(); strings.Count(logs, `"broker fenced"`) != strings.Count(logs, fencedLine(lost)) {
+		t.Errorf("a reachable broker was fenced:\n%s", logs)
+	}
+}
+
+func fencedLine(i int) string { return fmt.Sprint(`"broker fenced" broker=`, i+1) }
+
+// awaitFenced waits up to 30 s for the broker of node i to be fenced.
+func (c *cluster) awaitFenced(i int) {
+	c.t.Helper()
+	for deadline := time.Now().Add(30 * time.Second); !strings.Contains(c.logs(), fencedLine(i)); {
+		if <-time.After(50 * time.Millisecond); time.Now().After(deadline) {
+			c.t.Fatalf("broker %d was not fenced before its session expired\n%s", i+1, c.logs())
+		}
+	}
+}
+
 // A broker advertises localhost, so its address always refuses the controller. That is no evidence of a crash.
 func TestHostsUnreachableListenerDoesNotFence(t *testing.T) {
 	t.Parallel()
@@ -296,12 +322,7 @@ func TestHostsUnreachableListenerDoesNotFence(t *testing.T) {
 	dead := c.active()
 	c.crash(dead)
 	c.front.seeds = slices.Delete(c.front.seeds, dead, dead+1)
-	for deadline := time.Now().Add(30 * time.Second); !strings.Contains(c.logs(),
-		fmt.Sprint(`"broker fenced" broker=`, dead+1)); {
-		if <-time.After(50 * time.Millisecond); time.Now().After(deadline) {
-			t.Fatalf("the dead broker was not fenced before its session expired\n%s", c.logs())
-		}
-	}
+	c.awaitFenced(dead)
 	<-time.After(time.Second) // all brokers are examined at the same time
 	if logs := c.logs(); strings.Contains(logs, `"broker fenced" broker=4`) {
 		t.Errorf("the live broker was fenced:\n%s", logs)

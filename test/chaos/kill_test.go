@@ -50,7 +50,7 @@ const (
 
 // TestKillLoop: kill -9 in the middle of 8 producers (4 idempotent) and 4 consumer groups, 20 times in a row with
 // immediate restart, at least 8 of them at named failpoints: no acknowledged record missing, none of the idempotent
-// producers' records twice, no committed offset behind what was acknowledged, no leader epoch lower than before.
+// producers' records twice, no committed offset behind the acknowledged one, no leader epoch lower than before.
 func TestKillLoop(t *testing.T) {
 	killLoop(t, killCount, killsAtPoint, fastRestart, points)
 }

@@ -25,7 +25,7 @@ import (
 
 // TestDump has Apache Kafka's DumpLogSegments read every file that a mixed workload left behind: logs with every
 // batch and record, indexes against their logs, producer snapshots, transaction indexes, the metadata log and
-// its snapshots, committed offsets and transactions. It reports no mismatch, and finds what was written.
+// its snapshots, committed offsets and transactions. It reports no mismatch, and finds the written records.
 func TestDump(t *testing.T) {
 	target := newTarget(t, "log.index.size.max.bytes=4096", "metadata.log.max.record.bytes.between.snapshots=4000")
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Minute)

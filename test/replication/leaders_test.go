@@ -405,7 +405,7 @@ func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 			break
 		}
 		c.brokers[at].Kill()
-		c.until("the next coordinator has what was acknowledged", func() (bool, string) {
+		c.until("the next coordinator has the acknowledged offset", func() (bool, string) {
 			offset, epoch, err := fetch(coordinator())
 			if err == nil && offset >= 0 && epoch != epochOf(offset) {
 				t.Fatalf("fetched offset %d with epoch %d", offset, epoch)

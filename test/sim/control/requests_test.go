@@ -112,7 +112,7 @@ func (k *checker) checkResponse(r *request) {
 			return
 		}
 		if k.looks++; k.looks%50 == 0 {
-			k.sameImage("whoever computed "+r.what, r.image)
+			k.sameImage("the controller that computed "+r.what, r.image)
 		}
 		if r.holds != nil {
 			if err := r.holds(before); err != nil {
