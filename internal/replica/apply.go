@@ -543,7 +543,8 @@ func (m *Manager) DirectoryOffline(path string, cause error) {
 		p.stop(err)
 		if state, ok := m.image.Load().Partition(p.topic, p.id); ok {
 			if at, known := m.o.Directories[directoryOf(state, m.o.BrokerID)]; known && at != path {
-				m.reportLost(p.topicID, p.id) // the metadata assigns it to another directory
+				// A move has not completed. The LOST directory would make the log count as created again when it returns.
+				m.reportDirectory(p)
 			}
 		}
 	}

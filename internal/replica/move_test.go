@@ -498,6 +498,28 @@ func TestAMoveWaitsForTheController(t *testing.T) {
 	})
 }
 
+// The controller must learn where the log is, so that the replica can be elected when its directory returns.
+func TestASourceThatFailsAfterTheControllerAcceptedAMoveIsAssignedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
+		told := make(chan kafka.UUID, 10)
+		n := moving(t, func(o *Options) {
+			o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"}
+			o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { told <- dir }
+		})
+		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")},
+			&metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+				Leader: 1, Directories: []kafka.UUID{a}})
+		c := metadata.NewPartitionChange(topicID("t"), 0)
+		c.Directories = []kafka.UUID{b}
+		n.replay(c)
+		n.m.DirectoryOffline("/data", errors.New("pulled out"))
+		if got := <-told; got != a {
+			t.Errorf("the replica is assigned to %s, want %s", got, a)
+		}
+	})
+}
+
 // A future replica with records that the source truncated is not promoted, even if the source's next batches would fit.
 func TestDivergedFutureReplicaIsNotPromoted(t *testing.T) {
 	t.Parallel()
