@@ -119,7 +119,7 @@ func TestLeaderEndpointsKeepOneContract(t *testing.T) {
 		other := leaderContract(t, n, remote, topic)
 		for i := range local {
 			if local[i] != other[i] {
-				t.Errorf("%s: the local endpoint says %q, the remote one %q", when, local[i], other[i])
+				t.Errorf("%s: the local endpoint returned %q, and the remote endpoint %q", when, local[i], other[i])
 			}
 		}
 		for i, w := range want {

@@ -105,7 +105,7 @@ func TestM045_created_topics_show_their_settings(t *testing.T) {
 		}
 		there := c.awaitTopic(name)
 		if version >= 7 && made.TopicID != there.TopicID {
-			t.Errorf("v%d: id %x, Metadata says %x", version, made.TopicID, there.TopicID)
+			t.Errorf("v%d: CreateTopics returned id %x, but Metadata returned %x", version, made.TopicID, there.TopicID)
 		}
 		if version < 5 {
 			continue

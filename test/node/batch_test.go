@@ -160,7 +160,7 @@ func batches(t testing.TB, b []byte) []record.Batch {
 			t.Fatalf("fetched bytes: %v", err)
 		}
 		if sum := crc32.Checksum(one[atAttributes:], castagnoli); sum != binary.BigEndian.Uint32(one[atCRC:]) {
-			t.Errorf("batch at %d: CRC %08x, says %08x", one.BaseOffset(), sum, one[atCRC:atCRC+4])
+			t.Errorf("batch at %d: the computed CRC is %08x, but the header has %08x", one.BaseOffset(), sum, one[atCRC:atCRC+4])
 		}
 		found = append(found, one)
 	}

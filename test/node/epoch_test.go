@@ -294,7 +294,7 @@ func TestE017_killed_and_back(t *testing.T) {
 	stored := batches(t, c.stored(tp, 0))
 	if len(stored) != 2 || stored[1].PartitionLeaderEpoch() <= old ||
 		c.leaderEpoch(tp) != stored[1].PartitionLeaderEpoch() {
-		t.Errorf("%d batches, the last in epoch %d; the old epoch was %d, Metadata says %d", len(stored),
+		t.Errorf("%d batches, the last in epoch %d; the old epoch was %d, Metadata returned %d", len(stored),
 			stored[len(stored)-1].PartitionLeaderEpoch(), old, c.leaderEpoch(tp))
 	}
 }

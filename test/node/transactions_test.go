@@ -23,7 +23,7 @@ func TestS038_last_stable_offset(t *testing.T) {
 	look := func(when string, lso, hw int64, batches string) {
 		t.Helper()
 		if got := c.stable(tp); got != lso {
-			t.Errorf("%s: ListOffsets says %d, want %d", when, got, lso)
+			t.Errorf("%s: ListOffsets returned %d, want %d", when, got, lso)
 		}
 		p := c.committed(tp, 10)
 		if p.LastStableOffset != lso || p.HighWatermark != hw || baseOffsets(t, p) != batches {
@@ -31,7 +31,7 @@ func TestS038_last_stable_offset(t *testing.T) {
 				p.LastStableOffset, p.HighWatermark, baseOffsets(t, p), lso, hw, batches)
 		}
 		if all := c.fetch(11, at(tp, 10)); all.LastStableOffset != lso || aborted(all) != "null" {
-			t.Errorf("%s: read_uncommitted is told of %d and %s", when, all.LastStableOffset, aborted(all))
+			t.Errorf("%s: a read_uncommitted fetch returned last stable offset %d and aborted transactions %s", when, all.LastStableOffset, aborted(all))
 		}
 	}
 	look("two open", 10, 18, "[]")
