@@ -8,12 +8,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/kafka"
@@ -106,11 +106,11 @@ func (r *Restore) fence(ctx context.Context) (err error) {
 	if r.Incarnation, err = r.bucket.RaiseIncarnation(ctx); err != nil {
 		return fmt.Errorf("fence the old cluster: %w", err)
 	}
-	return r.setConfig(ctx, metadata.ResourceBroker, "",
-		map[string]string{metadata.IncarnationSetting: strconv.FormatInt(r.Incarnation, 10)})
+	return takeOverStore(ctx, r.client, r.Incarnation, true)
 }
 
-func (r *Restore) setConfig(ctx context.Context, kind int8, name string, values map[string]string) error {
+// setConfig sets dynamic settings of a resource. The name of the cluster-wide broker settings is "".
+func setConfig(ctx context.Context, client *kgo.Client, kind int8, name string, values map[string]string) error {
 	resource := kmsg.NewIncrementalAlterConfigsRequestResource()
 	resource.ResourceType, resource.ResourceName = kmsg.ConfigResourceType(kind), name
 	for key, value := range values {
@@ -120,7 +120,7 @@ func (r *Restore) setConfig(ctx context.Context, kind int8, name string, values 
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = append(req.Resources, resource)
 	what := fmt.Sprintf("set %v on %s", slices.Sorted(maps.Keys(values)), cmp.Or(name, "the cluster"))
-	resp, err := req.RequestWith(ctx, r.client)
+	resp, err := req.RequestWith(ctx, client)
 	if err != nil {
 		return WrapError(what, err)
 	}
@@ -135,11 +135,11 @@ func (r *Restore) setConfig(ctx context.Context, kind int8, name string, values 
 // restoreConfigs continues after a failure: a setting may refer to a file or listener that the new cluster lacks.
 func (r *Restore) restoreConfigs(ctx context.Context) error {
 	for _, c := range r.snapshot.Configs {
-		if r.setConfig(ctx, c.Type, c.Name, c.Values) == nil {
+		if setConfig(ctx, r.client, c.Type, c.Name, c.Values) == nil {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(c.Values)) {
-			if err := r.setConfig(ctx, c.Type, c.Name, map[string]string{name: c.Values[name]}); err != nil {
+			if err := setConfig(ctx, r.client, c.Type, c.Name, map[string]string{name: c.Values[name]}); err != nil {
 				if strings.HasPrefix(name, retentionDefaults) {
 					return err // the topics would be created with another retention
 				}

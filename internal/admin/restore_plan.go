@@ -104,6 +104,8 @@ type RestoredPartition struct {
 	Partial []tier.OpenTransaction `json:"partialTransactions,omitempty"`
 	// Damage describes the missing or corrupt object that prevents the partition's restore, if there is one.
 	Damage string `json:"damage,omitempty"`
+	// Unreadable describes a missing or corrupt object that consumers will meet, although the partition is restored.
+	Unreadable string `json:"unreadable,omitempty"`
 
 	ownerEpoch, lastEpoch int32 // of the manifest, and of the record before End or -1
 }
@@ -147,6 +149,12 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 	if err := r.chooseSnapshot(ctx, definitions, existing); err != nil {
 		return nil, err
 	}
+	for _, d := range definitions {
+		if d.FromSnapshot {
+			r.Warnings = append(r.Warnings, fmt.Sprintf("the definition of topic %s is missing or corrupt, so it gets "+
+				"the settings in a cluster snapshot", d.Name))
+		}
+	}
 	if err := r.chooseTopics(definitions, existing); err != nil {
 		return nil, err
 	}
@@ -168,9 +176,7 @@ func TieredTopics(ctx context.Context, bucket tier.Bucket) ([]tier.TopicDefiniti
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(t tier.TopicDefinition) bool {
-		return !strings.EqualFold(strings.TrimSpace(t.Configs["remote.storage.enable"]), "true")
-	})
+	all = slices.DeleteFunc(all, func(t tier.TopicDefinition) bool { return !t.Tiered() })
 	slices.SortFunc(all, func(a, b tier.TopicDefinition) int {
 		return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.MetadataOffset, b.MetadataOffset))
 	})
@@ -207,13 +213,23 @@ func (r *Restore) clusterIncarnation(ctx context.Context) (incarnation int64, er
 	return incarnation, nil
 }
 
+// continueDespite records a missing or corrupt object as a failure, which does not stop the rest of the restore. It
+// returns any other error.
+func (r *Restore) continueDespite(err error) error {
+	if errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) {
+		r.Failed = append(r.Failed, err)
+		return nil
+	}
+	return err
+}
+
 // chooseSnapshot selects the newest snapshot of a cluster that had one of the topics to restore. That excludes the
 // snapshots that this cluster has written since the loss.
 func (r *Restore) chooseSnapshot(
 	ctx context.Context, definitions []tier.TopicDefinition, existing kadm.TopicDetails,
 ) error {
 	all, err := r.bucket.Snapshots(ctx)
-	if err != nil {
+	if err = r.continueDespite(err); err != nil {
 		return err
 	}
 	wanted := map[kafka.UUID]bool{}
@@ -247,7 +263,7 @@ func (r *Restore) chooseSnapshot(
 			"no cluster snapshot has these topics, so only their records and settings are restored")
 	case len(r.o.Topics) > 0:
 		r.snapshot = &tier.Snapshot{Name: r.snapshot.Name, Incarnation: r.snapshot.Incarnation,
-			Topics: r.snapshot.Topics}
+			Topics: r.snapshot.Topics, OffsetParts: r.snapshot.OffsetParts}
 	case r.o.WithoutACLs:
 		r.snapshot.ACLs = nil
 	}
@@ -349,12 +365,22 @@ func (r *Restore) readManifest(ctx context.Context, t *RestoredTopic, p *Restore
 	m, _, err := r.bucket.Manifest(ctx, id)
 	if errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) {
 		var unusedErr error
-		if p.ownerEpoch, unusedErr = r.bucket.CheckUnused(ctx, id, 0); errors.Is(err, tier.ErrNotFound) ||
-			unusedErr != nil && !errors.Is(unusedErr, tier.ErrNotFound) {
-			return unusedErr // nil if nothing was uploaded
+		p.ownerEpoch, unusedErr = r.bucket.CheckUnused(ctx, id, 0)
+		if errors.Is(err, tier.ErrNotFound) && unusedErr == nil {
+			// The leader starts at offset 0, as it must if the old cluster was lost before it wrote the manifest.
+			p.Unreadable = err.Error() + "; any records that the partition had are missing too"
+			return nil
+		}
+		if errors.Is(err, tier.ErrNotFound) || (unusedErr != nil && !errors.Is(unusedErr, tier.ErrNotFound)) {
+			return unusedErr
 		}
 	}
 	if err != nil {
+		return err
+	}
+	if err := r.bucket.CheckObjects(ctx, id, m); errors.Is(err, tier.ErrCorrupt) {
+		p.Unreadable = err.Error() + "; " + tier.RepairAdvice(t.Topic, p.Partition)
+	} else if err != nil {
 		return err
 	}
 	p.Start, p.End, p.Bytes, p.ownerEpoch, p.lastEpoch = m.LogStart, m.End(), m.Size(), m.Owner.LeaderEpoch, -1
@@ -369,14 +395,16 @@ func (r *Restore) readManifest(ctx context.Context, t *RestoredTopic, p *Restore
 	return err
 }
 
-// Damaged returns an error for each partition that cannot be restored. Such a partition is created, but has no leader
-// and no committed offsets.
+// Damaged returns an error for each partition that cannot be restored completely. If its end is damaged, it is created,
+// but has no leader and no committed offsets.
 func (r *Restore) Damaged() (errs []error) {
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			if p.Damage != "" {
 				errs = append(errs, fmt.Errorf("%s-%d cannot be restored: %s; %s, then run the restore again", t.Topic,
 					p.Partition, p.Damage, tier.RepairAdvice(t.Topic, p.Partition)))
+			} else if p.Unreadable != "" {
+				errs = append(errs, fmt.Errorf("%s-%d is incomplete: %s", t.Topic, p.Partition, p.Unreadable))
 			}
 		}
 	}
@@ -386,7 +414,8 @@ func (r *Restore) Damaged() (errs []error) {
 // readOffsets loads the committed offsets of the restored partitions.
 func (r *Restore) readOffsets(ctx context.Context) (err error) {
 	if r.Snapshot != "" {
-		if r.offsets, err = r.bucket.CommittedOffsets(ctx, r.snapshot); err != nil {
+		r.offsets, err = r.bucket.CommittedOffsets(ctx, r.snapshot)
+		if err = r.continueDespite(err); err != nil {
 			return err
 		}
 	}

@@ -26,6 +26,8 @@ type TierStatus struct {
 	// Brokers is empty unless the client has DESCRIBE on the cluster.
 	Brokers    []TierBroker         `json:"brokers"`
 	Partitions []wire.TierPartition `json:"partitions"`
+	// Problems has the conflicts and the damage that any replica has found.
+	Problems []wire.TierProblem `json:"problems,omitempty"`
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
 
@@ -42,23 +44,13 @@ type TierBroker struct {
 // only if no broker responds.
 func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (TierStatus, error) {
 	status := TierStatus{Brokers: []TierBroker{}, Partitions: []wire.TierPartition{}}
-	resp, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
-	if err == nil {
-		err = kerr.ErrorForCode(resp.(*kmsg.DescribeClusterResponse).ErrorCode)
-	}
+	cluster, views, errs, err := askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (wire.TierStatus, error) {
+		return requestTier(ctx, b, topics)
+	})
 	if err != nil {
-		return status, WrapError("describe the cluster", err)
+		return status, err
 	}
-	cluster := resp.(*kmsg.DescribeClusterResponse)
 	status.clusterID = cluster.ClusterID
-	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
-	defer cancel()
-	views, errs := make([]wire.TierStatus, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
-	var all sync.WaitGroup
-	for i, b := range cluster.Brokers {
-		all.Go(func() { views[i], errs[i] = requestTier(ctx, client.Broker(int(b.NodeID)), topics) })
-	}
-	all.Wait()
 	for i, b := range cluster.Brokers {
 		if errs[i] != nil {
 			what := fmt.Sprint("describe tiered storage on broker ", b.NodeID)
@@ -67,6 +59,7 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 			status.Brokers = append(status.Brokers, TierBroker{b.NodeID, *views[i].Broker})
 		}
 		status.Partitions = append(status.Partitions, views[i].Partitions...)
+		status.Problems = append(status.Problems, views[i].Problems...)
 	}
 	if len(errs) > 0 && !slices.Contains(errs, nil) {
 		return status, status.Missing[0]
@@ -76,6 +69,30 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return status, nil
+}
+
+// askBrokers calls ask for every unfenced broker concurrently. The results and errors are in the order of
+// cluster.Brokers.
+func askBrokers[T any](
+	ctx context.Context, client *kgo.Client, ask func(context.Context, *kgo.Broker) (T, error),
+) (cluster *kmsg.DescribeClusterResponse, results []T, errs []error, err error) {
+	resp, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
+	if err == nil {
+		cluster = resp.(*kmsg.DescribeClusterResponse)
+		err = kerr.ErrorForCode(cluster.ErrorCode)
+	}
+	if err != nil {
+		return nil, nil, nil, WrapError("describe the cluster", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	results, errs = make([]T, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
+	var all sync.WaitGroup
+	for i, b := range cluster.Brokers {
+		all.Go(func() { results[i], errs[i] = ask(ctx, client.Broker(int(b.NodeID))) })
+	}
+	all.Wait()
+	return cluster, results, errs, nil
 }
 
 func requestTier(ctx context.Context, broker *kgo.Broker, topics []string) (status wire.TierStatus, err error) {

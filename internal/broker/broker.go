@@ -79,6 +79,7 @@ type Broker struct {
 	forwarding  *channel // for client requests, so that they cannot delay heartbeats
 	observer    *observer
 	builder     *imageBuilder
+	previous    atomic.Pointer[metadata.RegisterBrokerRecord] // see PreviousRegistration
 	life        *lifecycle
 	neighbors   *neighbors
 	producers   producerIDs
@@ -101,6 +102,7 @@ func New(opts Options) *Broker {
 	b := &Broker{opts: opts, published: make(chan struct{}), shown: make(chan struct{}), failed: make(chan error, 1)}
 	b.image.Store(metadata.EmptyImage())
 	b.builder = newImageBuilder(b.registered, b.publish)
+	b.builder.observe = b.notePrevious
 	b.observer = newObserver(&b.opts, b.builder.apply, b.builder.restore)
 	b.channel = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
 	b.forwarding = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -30,6 +31,9 @@ type imageBuilder struct {
 	followed atomic.Pointer[metadata.Image]
 	// kraftVersion is the level in the latest KRaftVersion control record, which is not part of the image.
 	kraftVersion atomic.Int32
+	// observe, if not nil, is called with each record that is replayed before the first publication. A nil record means
+	// that a snapshot follows, which may skip records.
+	observe func(metadata.Record)
 }
 
 func newImageBuilder(
@@ -55,7 +59,7 @@ func (b *imageBuilder) apply(batches []record.Batch, highWatermark int64) error 
 			b.readKRaftVersion(batch)
 			continue
 		}
-		if err := replay(delta, batch); err != nil {
+		if err := b.replay(delta, batch); err != nil {
 			return err
 		}
 	}
@@ -107,7 +111,7 @@ func (b *imageBuilder) readKRaftVersion(batch record.Batch) {
 // KRaftVersion returns the kraft.version in the control records of the metadata log (KIP-853), or 0 if it has none.
 func (b *Broker) KRaftVersion() int16 { return int16(b.builder.kraftVersion.Load()) }
 
-func replay(delta *metadata.Delta, batch record.Batch) error {
+func (b *imageBuilder) replay(delta *metadata.Delta, batch record.Batch) error {
 	for rec, err := range batch.Records(record.Limits{MaxDecompressed: snapshotLimit}) {
 		if err != nil {
 			return fatalf("batch at offset %d: %v", batch.BaseOffset(), err)
@@ -119,13 +123,39 @@ func replay(delta *metadata.Delta, batch record.Batch) error {
 		if err := delta.Replay(decoded, batch.OffsetOf(rec)); err != nil {
 			return fatalf("%v", err)
 		}
+		b.observeEarly(decoded)
 	}
 	return nil
 }
 
+func (b *imageBuilder) observeEarly(rec metadata.Record) {
+	if !b.begun && b.observe != nil {
+		b.observe(rec)
+	}
+}
+
+// notePrevious remembers the last registration of this broker's ID by an earlier process.
+func (b *Broker) notePrevious(rec metadata.Record) {
+	if rec == nil {
+		b.previous.Store(nil)
+	}
+	r, ok := rec.(*metadata.RegisterBrokerRecord)
+	if ok && r.BrokerID == b.opts.NodeID && r.IncarnationID != b.opts.IncarnationID {
+		b.previous.Store(r)
+	}
+}
+
+// PreviousRegistration returns the registration that this process's has replaced. It is nil if there was none, or if
+// the metadata log was compacted into a snapshot in between.
+func (b *Broker) PreviousRegistration() *metadata.RegisterBrokerRecord { return b.previous.Load() }
+
+// IncarnationID returns the random ID with which this process registers.
+func (b *Broker) IncarnationID() kafka.UUID { return b.opts.IncarnationID }
+
 // restore replaces the image with a snapshot. It fails if the header or footer is missing or a CRC is wrong.
 func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) error {
 	delta := metadata.NewDelta(metadata.EmptyImage())
+	b.observeEarly(nil)
 	header, footer := false, false
 	for rest := snapshot; len(rest) > 0; {
 		size, err := record.Peek(rest)
@@ -141,7 +171,7 @@ func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) er
 			return fmt.Errorf("metadata snapshot %d-%d: %w", endOffset, epoch, err)
 		}
 		if !batch.IsControl() {
-			if err := replay(delta, batch); err != nil {
+			if err := b.replay(delta, batch); err != nil {
 				return err
 			}
 			continue

@@ -48,6 +48,8 @@ func TierSettings(image *metadata.Image, static *config.Broker, nodeID int32) ti
 		FetchWait:     own.Duration("remote.fetch.max.wait.ms"),
 		LookupTimeout: own.Duration("remote.list.offsets.request.timeout.ms"),
 		SkipUploaded:  own.Bool("follower.fetch.last.tiered.offset.enable"),
+		LeaderWait:    own.Duration("remote.log.leader.wait.ms"),
+		Grace:         Grace(image, static, nodeID),
 		Retention:     tier.Retention{Ms: topic.Long("retention.ms"), Bytes: topic.Long("retention.bytes")},
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
@@ -30,6 +31,7 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 		TimestampAfterMaxMs:  values.Long("message.timestamp.after.max.ms"),
 		FlushMessages:        values.Long("flush.messages"), FlushMs: values.Long("flush.ms"),
 		RetentionMs: values.Long("retention.ms"), RetentionBytes: values.Long("retention.bytes"),
+		PausedUntil:        retentionPause(own, topic),
 		FileDeleteDelayMs:  values.Long("file.delete.delay.ms"),
 		MaxCompactionLagMs: values.Long("max.compaction.lag.ms"),
 		MinCompactionLagMs: values.Long("min.compaction.lag.ms"), DeleteRetentionMs: values.Long("delete.retention.ms"),
@@ -46,6 +48,21 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	return replica.TopicConfig{Log: c, MinISR: values.Int("min.insync.replicas"), Tier: tiering,
 		LeaderThrottled:   throttled(values.List("leader.replication.throttled.replicas"), nodeID),
 		FollowerThrottled: throttled(values.List("follower.replication.throttled.replicas"), nodeID)}
+}
+
+// retentionPause returns log.Config.PausedUntil. The coordinators' topics are not paused: their settings are not what a
+// restore gets wrong, and without compaction they would take ever longer to load.
+func retentionPause(own config.Values, topic string) int64 {
+	if topic == kafka.GroupTopic || topic == kafka.TransactionTopic || topic == kafka.ShareTopic {
+		return 0
+	}
+	return own.Long(metadata.RetentionPauseSetting)
+}
+
+// Grace returns how long this broker keeps discarded records.
+func Grace(image *metadata.Image, static *config.Broker, nodeID int32) log.Grace {
+	own := Settings(image, static, nodeID)
+	return log.Grace{Ms: own.Long("log.discarded.retention.ms"), PurgeBefore: own.Long("log.discarded.purge.before.ms")}
 }
 
 // throttled returns this broker's partitions in a list of partition:broker pairs. "*" selects all.

@@ -21,7 +21,7 @@ func newCluster(e *env) *cobra.Command {
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newClusterDescribe(e), newClusterBrokers(e), newClusterQuorum(e), newClusterFeatures(e),
-		newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e))
+		newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e), newClusterResumeRetention(e))
 	return cmd
 }
 

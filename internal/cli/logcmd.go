@@ -36,6 +36,7 @@ func newLogDump(e *env) *cobra.Command {
   metadata log    also .checkpoint snapshots, quorum-state, raft-state
   data directory  meta.properties, *-offset-checkpoint, .kafka_cleanshutdown,
                   bootstrap.checkpoint
+  remote store    .segment objects; a .replaced manifest prints the objects that it names
 
 Records of __consumer_offsets, __transaction_state and __cluster_metadata are decoded; unknown
 records are printed raw, with the reason. On a running node the last batch may appear

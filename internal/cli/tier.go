@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,14 +28,14 @@ import (
 func newTier(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "tier",
-		Short: "Show the state of tiered storage, verify or repair the store, restore from it",
+		Short: "Show the state of tiered storage, verify or repair the store, resolve conflicts, restore from it",
 		Example: `  stele tier status
   stele tier verify orders
   stele tier restore --all --dry-run`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e), newTierRepair(e))
+	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e), newTierRepair(e), newTierResolve(e))
 	return cmd
 }
 
@@ -70,15 +71,29 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 		state := "ok"
 		if !b.Enabled {
 			state = "disabled"
+		} else if b.Fenced {
+			state, failures = "fenced", append(failures, fmt.Sprintf("broker %d: %s", b.Broker, b.SecondWriter))
 		} else if b.Error != "" {
 			state, failures = "failing", append(failures, fmt.Sprintf("broker %d: %s", b.Broker, b.Error))
 		}
 		brokers.add(b.Broker, display.Text(b.URL), b.Incarnation, age(b.Snapshot), state)
 	}
 	partitions := table{header: slices.Concat([]string{"TOPIC", "PARTITION"}, tierHeader, []string{"STATE"})}
+	problems := map[kafka.TopicPartition]string{}
+	for _, p := range status.Problems {
+		id, state, advice := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}, "damaged", "`stele doctor`"
+		if p.Conflict {
+			state, advice = "conflict", "`stele tier resolve`"
+		}
+		problems[id] = state
+		failures = append(failures, fmt.Sprintf("%s offsets %s: %s; see %s", id, offsetRange(p.From, p.To),
+			cmp.Or(p.Detail, state), advice))
+	}
 	for _, p := range status.Partitions {
 		state := "ok"
-		if p.Error != "" {
+		if problem := problems[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]; problem != "" {
+			state = problem
+		} else if p.Error != "" {
 			state, failures = "failing", append(failures, fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, p.Error))
 		}
 		partitions.add(slices.Concat([]any{p.Topic, p.Partition}, tierCells(&p), []any{state})...)
@@ -241,6 +256,10 @@ read-only and safe while the cluster runs. The exit status is 1 if anything is m
 			}
 			snapshots, err := bucket.Snapshots(cmd.Context())
 			e.incomplete(err)
+			if err == nil && len(snapshots) == 0 {
+				e.incomplete(errors.New("the store has no cluster snapshot, so a restore would bring back no committed " +
+					"offsets, ACLs or settings; the brokers write one within seconds of the first tiered topic"))
+			}
 			for _, s := range snapshots {
 				offsets, err := bucket.CommittedOffsets(cmd.Context(), s)
 				e.incomplete(err)
@@ -272,6 +291,10 @@ func (e *env) verifyPartitions(
 	}
 	slices.SortStableFunc(definitions, func(a, b tier.TopicDefinition) int { return strings.Compare(a.Name, b.Name) })
 	for _, d := range definitions {
+		if d.FromSnapshot {
+			e.incomplete(fmt.Errorf("the definition of topic %s is missing or corrupt; its leaders write it again within "+
+				"remote.log.manager.orphan.check.interval.ms", d.Name))
+		}
 		for p := int32(0); p < d.Partitions && (len(topics) == 0 || slices.Contains(topics, d.Name)); p++ {
 			all = append(all, verifiedPartition{Topic: d.Name, TopicID: d.ID, Partition: p})
 		}
@@ -315,8 +338,8 @@ func (e *env) showVerified(result verifiedStore) error {
 		e.printLine("%s", problem)
 	}
 	if len(problems) > 0 {
-		return fmt.Errorf("found %s in the store; recover the objects from a backup or an earlier version, or give up "+
-			"their offsets with DeleteRecords", display.Plural(len(problems), "problem"))
+		return fmt.Errorf("found %s in the store; recover the objects from a backup or an earlier version, or run "+
+			"`stele tier repair`", display.Plural(len(problems), "problem"))
 	}
 	return nil
 }

@@ -1,37 +1,46 @@
 package cli
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/tier"
 )
+
+type repairedPartition struct {
+	Partition int32 `json:"partition"`
+	tier.Repaired
+}
 
 func newTierRepair(e *env) *cobra.Command {
 	var store storeFlags
 	var partition int32
 	var topicID string
-	var dryRun bool
+	var o tier.RepairOptions
 	cmd := &cobra.Command{
-		Use:   "repair TOPIC --partition N",
-		Short: "Give up the unreadable end of a remote log",
-		Long: `A restored or wiped partition has no leader while its manifest or its last object is missing or
-corrupt. If you cannot put the object back, repair gives up the unreadable records: those of the
-last objects, or all remote records if the manifest is lost. Their offsets are not reused, and no
-object is deleted.
+		Use:   "repair TOPIC",
+		Short: "Rebuild a damaged remote log from its objects, and give up what is missing",
+		Long: `Rebuild a manifest that is missing, corrupt or outdated from the segment objects. Give up the records
+of each object that is missing or corrupt, unless another object has them: consumers then skip these
+offsets, which are not reused. No object is deleted.
+
+A leader repairs by itself whatever it still has on its disk. Use this command for what remains in
+stele doctor, or for a restored partition without a leader, if you cannot put the objects back.
 
 ` + storeHelp,
-		Example: `  stele tier repair orders --partition 3 --dry-run
-  stele tier repair orders --partition 3`,
+		Example: `  stele tier repair orders --dry-run
+  stele tier repair orders --partition 3
+  stele tier repair orders --partition 3 --data`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !cmd.Flags().Changed("partition") {
-				return usagef("tier repair: pass --partition")
-			}
 			bucket, err := e.openBucket(cmd, store)
 			if err != nil {
 				return err
@@ -44,39 +53,89 @@ object is deleted.
 			if err != nil {
 				return err
 			}
-			if partition < 0 || partition >= topic.Partitions {
-				return fmt.Errorf("the store has no partition %s-%d; `stele tier verify` lists them", args[0],
-					partition)
+			first, end := int32(0), topic.Partitions
+			if cmd.Flags().Changed("partition") {
+				first, end = partition, partition+1
 			}
-			id := kafka.TopicIDPartition{TopicID: topic.ID, Partition: partition}
-			from, to, err := bucket.Repair(cmd.Context(), id, dryRun)
+			if first < 0 || first >= topic.Partitions {
+				return fmt.Errorf("the store has no partition %s-%d; `stele tier verify` lists them", args[0], first)
+			}
+			repaired, err := e.repairPartitions(cmd.Context(), bucket, topic.ID, first, end, o)
 			if err != nil {
 				return err
 			}
-			t := table{header: []string{"TOPIC", "PARTITION", "GIVEN UP"}}
-			t.add(topic.Name, partition, offsetRange(from, to))
-			if err := e.show(struct {
-				Topic     string `json:"topic"`
-				Partition int32  `json:"partition"`
-				From      int64  `json:"lostStartOffset"`
-				To        int64  `json:"lostEndOffset"`
-				DryRun    bool   `json:"dryRun"`
-			}{topic.Name, partition, from, to, dryRun}, t); err != nil {
-				return err
-			}
-			if dryRun {
-				e.printLine("dry run: nothing was changed")
-			} else if from == to {
-				e.printLine("the end of the remote log is readable: no records were given up")
-			}
-			return nil
+			return e.showRepaired(topic.Name, repaired, o.DryRun)
 		},
 	}
 	store.register(cmd)
-	cmd.Flags().Int32Var(&partition, "partition", 0, "the partition to repair")
+	cmd.Flags().Int32Var(&partition, "partition", 0, "the partition to repair (default: all)")
 	cmd.Flags().StringVar(&topicID, "topic-id", "", "the topic's `id`, if the store has several topics with its name")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the offsets that would be given up, and change nothing")
+	cmd.Flags().BoolVar(&o.Data, "data", false, "download all records, to find corrupt ones that no broker has read")
+	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show what would be rebuilt and given up, and change nothing")
 	return cmd
+}
+
+// repairPartitions repairs the partitions [first, end), and returns those that needed it.
+func (e *env) repairPartitions(
+	ctx context.Context, bucket tier.Bucket, topic kafka.UUID, first, end int32, o tier.RepairOptions,
+) ([]repairedPartition, error) {
+	repaired := []repairedPartition{}
+	progress, checked := e.throttledProgress(), int64(0)
+	for partition := first; partition < end; partition++ {
+		o.Progress = func(bytes int64) {
+			checked += bytes
+			progress("checking partition %d, %s so far", partition, display.Bytes(checked))
+		}
+		id := kafka.TopicIDPartition{TopicID: topic, Partition: partition}
+		result, err := bucket.Repair(ctx, id, o)
+		if errors.Is(err, tier.ErrConflict) {
+			return nil, fmt.Errorf("the leader of partition %d changed its manifest meanwhile; run the command again",
+				partition)
+		} else if err != nil {
+			return nil, err
+		}
+		if result.Manifest || len(result.Recovered) > 0 || len(result.GivenUp) > 0 {
+			repaired = append(repaired, repairedPartition{partition, result})
+		}
+	}
+	return repaired, nil
+}
+
+func (e *env) showRepaired(topic string, repaired []repairedPartition, dryRun bool) error {
+	if e.output == "json" {
+		return e.json(map[string]any{"topic": topic, "partitions": repaired, "dryRun": dryRun})
+	}
+	if len(repaired) == 0 {
+		e.printLine("The remote log of %s is readable, and no records were given up.", topic)
+		return nil
+	}
+	t := table{header: []string{"TOPIC", "PARTITION", "MANIFEST", "RECOVERED", "GIVEN UP"}}
+	givenUp := int64(0)
+	for _, p := range repaired {
+		manifest := "kept"
+		if p.Manifest {
+			manifest = "rebuilt"
+		}
+		for _, r := range p.GivenUp {
+			givenUp += r.To - r.From
+		}
+		t.add(topic, p.Partition, manifest, offsetRanges(p.Recovered), offsetRanges(p.GivenUp))
+	}
+	partitions, offsets := display.Plural(len(repaired), "partition"), display.Plural(int(givenUp), "offset")
+	if dryRun {
+		e.printLine("This dry run changed nothing. A repair of %s would give up %s.", partitions, offsets)
+	} else {
+		e.printLine("Repaired %s, and gave up %s.", partitions, offsets)
+	}
+	return e.show(nil, t)
+}
+
+func offsetRanges(ranges []tier.Range) string {
+	var parts []string
+	for _, r := range ranges {
+		parts = append(parts, offsetRange(r.From, r.To))
+	}
+	return cmp.Or(strings.Join(parts, ","), "-")
 }
 
 // topicToRepair returns the topic with this name, and with this ID unless that is empty. It rejects an ambiguous name,

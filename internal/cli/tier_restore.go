@@ -129,6 +129,7 @@ func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
 	} else {
 		e.printLine("restored cluster %s as incarnation %d; earlier incarnations are fenced", r.ClusterID,
 			r.Incarnation)
+		e.printLine("retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`")
 	}
 	return nil
 }

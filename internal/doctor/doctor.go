@@ -44,6 +44,11 @@ const (
 	UnderReplicated     = "under-replicated"
 	UnsafeToStop        = "unsafe-to-stop"
 	SegmentDamaged      = "segment-damaged"
+	SecondWriter        = "second-writer"
+	RemoteConflict      = "remote-conflict"
+	RemoteDamaged       = "remote-damaged"
+	RecordsDiscarded    = "records-discarded"
+	RetentionPaused     = "retention-paused"
 	HangingTransaction  = "hanging-transaction"
 	DiskFilling         = "disk-filling"
 	UploadLag           = "upload-lag"
@@ -59,8 +64,8 @@ func Checks() []string {
 	return []string{
 		NoController, DiskOffline, DiskFull, BrokerDown, BrokerUnresponsive, BrokerIsolated, AddressUnreachable,
 		TooFewBrokers, NoVote, VoterDown, CertificateExpiring, Leaderless, UnderMinISR, UnderReplicated, UnsafeToStop,
-		SegmentDamaged, HangingTransaction, DiskFilling, UploadLag, RecordsExpired, RetentionRisk, StreamsNotReady,
-		WeakInternalTopic, Skew,
+		SegmentDamaged, SecondWriter, RemoteConflict, RemoteDamaged, RecordsDiscarded, RetentionPaused,
+		HangingTransaction, DiskFilling, UploadLag, RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 	}
 }
 
@@ -201,7 +206,8 @@ func (s *snapshot) diagnose() Report {
 			found = slices.Concat(s.checkInternalTopics(), s.checkSkew())
 		}
 		found = slices.Concat(found, s.checkDisks(), s.checkCertificates(), s.checkTransactions(), s.checkUploads(),
-			s.checkRetention(), s.checkStreams())
+			s.checkRetention(), s.checkStreams(), s.checkSecondWriter(), s.checkRemoteLogs(), s.checkDiscarded(),
+			s.checkRetentionPause())
 	}
 	order := Checks()
 	slices.SortStableFunc(found, func(a, b Finding) int {

@@ -38,13 +38,7 @@ func (s *snapshot) checkDisks() (found []Finding) {
 			}
 		}
 		if b.Status != nil && b.Status.DamagedSegments > 0 {
-			found = append(found, Finding{
-				Check: SegmentDamaged, Severity: Warning, Nodes: []int32{id},
-				Summary: fmt.Sprintf("broker %d has %s", id, display.Plural(b.Status.DamagedSegments,
-					"damaged segment")),
-				Advice: "check the disk; segments are repaired if another replica has them, and this command names them",
-				Fix:    fmt.Sprintf("stele events --kind disk --node %d", id),
-			})
+			found = append(found, checkDamagedSegments(id, b.Status))
 		}
 	}
 	return found
@@ -144,12 +138,13 @@ func (s *snapshot) checkUploads() []Finding {
 	failing := false
 	for _, id := range slices.Sorted(maps.Keys(s.tier)) {
 		status, problem, before := s.tier[id], "", len(f.Partitions)
-		if status.Broker != nil {
+		if status.Broker != nil && !status.Broker.Fenced {
 			problem = status.Broker.Error
 		}
 		for _, p := range status.Partitions {
-			if p.Error != "" || p.LagSegments > uploadSegments && p.OldestPending >= 0 &&
-				s.now.Sub(time.UnixMilli(p.OldestPending)) > uploadDelay {
+			behind := p.LagSegments > uploadSegments && p.OldestPending >= 0 &&
+				s.now.Sub(time.UnixMilli(p.OldestPending)) > uploadDelay
+			if (p.Error != "" || behind) && !explained(status, p) {
 				f.Partitions = append(f.Partitions, Partition{p.Topic, p.Partition})
 				pending, problem = pending+max(0, p.LagBytes), cmp.Or(problem, p.Error)
 			}

@@ -79,8 +79,10 @@ func (d *dumper) file(path string) error {
 		fmt.Fprintln(d.out, display.OneLine(path))
 	}
 	switch dumpable[kind] {
-	case ".log", ".checkpoint":
+	case ".log", ".checkpoint", segmentObject:
 		return d.segment(path)
+	case savedManifest:
+		return d.replacedLog(path)
 	}
 	data, err := vfs.ReadFile(d.fs, path)
 	if err != nil {
@@ -271,7 +273,11 @@ func (d *dumper) raftState(path string, data []byte) error {
 // segment prints the batches of a log segment or metadata snapshot.
 func (d *dumper) segment(path string) error {
 	decode := decoderFor(path)
-	err := log.ScanSegment(d.fs, path, func(position int64, b record.Batch) error {
+	size, err := batchBytes(path)
+	if err != nil {
+		return fmt.Errorf("log dump: %w", err)
+	}
+	err = log.ScanSegment(d.fs, path, func(position int64, b record.Batch) error {
 		if err := d.batch(path, position, b); err != nil {
 			return err
 		}
@@ -290,6 +296,9 @@ func (d *dumper) segment(path string) error {
 	})
 	var corrupt *log.CorruptError
 	if errors.As(err, &corrupt) {
+		if corrupt.Offset == size {
+			return nil // the trailer of a segment object follows
+		}
 		return d.broken(path, "position %d: %v", corrupt.Offset, corrupt.Err)
 	}
 	if err != nil {
@@ -386,6 +395,7 @@ var dumpable = []string{
 	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState,
 	"raft-state", ".checkpoint",
 	".log", ".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
+	segmentObject, savedManifest,
 }
 
 func dumpKind(path string) int {
@@ -411,6 +421,7 @@ func (d *dumper) path(path string) error {
 		switch {
 		case entry.IsDir() && partitionDir.MatchString(entry.Name()):
 			partitions = append(partitions, entry.Name())
+		case strings.HasSuffix(entry.Name(), savedManifest): // its objects are in the directory too
 		case !entry.IsDir() && dumpKind(entry.Name()) >= 0:
 			names = append(names, entry.Name())
 		}

@@ -255,7 +255,10 @@ var descriptions = map[Reason]string{
 	RemoteLogContinued:   "new leader continues at the end of the remote log",
 	RemoteLogTruncated:   "remote log truncated: the leader does not have these records",
 	RemoteRecordsLost:    "records are in neither tier; consumers skip them",
-	RemoteObjectDamaged:  "remote object is missing or corrupt; restore it, or skip it with DeleteRecords",
+	RemoteObjectDamaged:  "remote object is missing or corrupt; put it back, or give it up with stele tier repair",
+	RemoteLogRepaired:    "remote log repaired",
+	RemoteLogConflict:    "the remote log and a replica have different records; both are kept until stele tier resolve",
+	SecondWriter:         "another cluster with this cluster ID uses the remote store",
 	NoAllowACL:           "no ACL allows it",
 	DenyACL:              "an ACL denies it",
 	ACLsNotLoaded:        "this node has not loaded the ACLs yet, and allows only super.users",
@@ -275,8 +278,9 @@ var levels = map[Reason]slog.Level{
 	DeadLetterFailed: slog.LevelWarn, ShareStateTruncated: slog.LevelWarn, ShareStateLost: slog.LevelWarn,
 
 	RemoteStoreFailed: slog.LevelWarn, RemoteLogTruncated: slog.LevelWarn, RemoteRecordsLost: slog.LevelError,
-	RemoteObjectDamaged: slog.LevelError,
-	ReloadRejected:      slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
+	RemoteObjectDamaged: slog.LevelError, RemoteLogRepaired: slog.LevelWarn, RemoteLogConflict: slog.LevelError,
+	SecondWriter:   slog.LevelError,
+	ReloadRejected: slog.LevelError, CertificateExpiring: slog.LevelWarn, CertificateExpired: slog.LevelError,
 	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
 }
 

@@ -8,6 +8,9 @@ const (
 	RemoteLogTruncated   Reason = "remote-log-truncated"
 	RemoteRecordsLost    Reason = "remote-records-lost"
 	RemoteObjectDamaged  Reason = "remote-object-damaged"
+	RemoteLogRepaired    Reason = "remote-log-repaired"
+	RemoteLogConflict    Reason = "remote-log-conflict"
+	SecondWriter         Reason = "second-writer"
 	TopicRestored        Reason = "topic-restored"
 )
 

@@ -36,10 +36,10 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 	if v.closed {
 		return Dirtiness{}, false, ErrClosed
 	}
-	if l.cleaningPaused.Load() {
+	c := l.config.Load()
+	if l.cleaningPaused.Load() || c.Paused(now) {
 		return Dirtiness{FirstDirty: v.LogStartOffset, Uncleanable: v.LogStartOffset}, false, nil
 	}
-	c := l.config.Load()
 	first := l.cleanedTo.Load()
 	if first < v.LogStartOffset || first > v.EndOffset {
 		reset = first > v.EndOffset

@@ -2,6 +2,7 @@ package log
 
 import (
 	"math"
+	"time"
 
 	"github.com/stelelog/stele/internal/log/index"
 )
@@ -52,6 +53,7 @@ type Config struct {
 	RetentionMs           int64 // -1: unlimited
 	RetentionBytes        int64 // -1: unlimited
 	Tiered                bool  // package tier applies retention, because it spans both tiers
+	PausedUntil           int64 // log.retention.paused.until.ms: neither retention nor compaction runs before this time
 	FileDeleteDelayMs     int64
 	MaxCompactionLagMs    int64
 	MinCompactionLagMs    int64
@@ -113,6 +115,10 @@ func (c Config) complete() Config {
 	c.TxnVerificationStrict = orDefault(c.TxnVerificationStrict, d.TxnVerificationStrict)
 	return c
 }
+
+// Paused reports whether retention and compaction wait for an operator, as they do after a restore. The settings may
+// then be older than the records, and delete what a later change was meant to keep.
+func (c *Config) Paused(now time.Time) bool { return now.UnixMilli() < c.PausedUntil }
 
 // segmentMs returns the age at which a segment is rolled.
 func (c *Config) segmentMs() int64 {

@@ -68,6 +68,7 @@ type Dirs struct {
 
 	producers ProducerTotal
 	handles   *Handles
+	grace     atomic.Pointer[Grace]
 
 	choosing sync.Mutex // held while a directory is chosen for a new log
 
@@ -112,6 +113,7 @@ type logDir struct {
 	clean            bool
 	cleanBrokerEpoch int64 // -1 unknown
 	pending          []pendingDelete
+	discarded        []Discarded
 	// partitions on disk that failed to open
 	unopened map[kafka.TopicPartition]bool
 	writeMu  sync.Mutex // serializes checkpoint writes
@@ -449,6 +451,7 @@ func (d *Dirs) share(ld *logDir) {
 		Scanned:       func(bytes int64) { d.loading.bytesDone.Add(bytes) },
 		Producers:     &d.producers,
 		space:         ld.space,
+		discards:      d.discardSink(ld),
 		Handles:       d.handles,
 	}
 }

@@ -186,6 +186,10 @@ func (d *Dirs) loadDir(
 		d.o.Logger.Warn("ignoring directory: not a valid partition name", "dir", path)
 		return tp, nil
 	case suffix == deleteSuffix:
+		if note, ok := readDiscarded(d.o.FS, path); ok {
+			ld.addDiscarded(note)
+			return tp, nil
+		}
 		ld.mu.Lock()
 		ld.pending = append(ld.pending, pendingDelete{path, d.o.Now().Add(defaultDeleteDelay)})
 		ld.mu.Unlock()
@@ -288,8 +292,8 @@ func (d *Dirs) stray(ld *logDir, tp kafka.TopicPartition, path, reason string) e
 }
 
 // Delete closes the log of tp, if any, and renames its directory. Housekeep removes it after file.delete.delay.ms, or
-// after a restart.
-func (d *Dirs) Delete(tp kafka.TopicPartition) error {
+// after a restart. With Discard, which is for a deleted topic, it waits for the grace period instead.
+func (d *Dirs) Delete(tp kafka.TopicPartition, disposal Disposal) error {
 	d.mu.Lock()
 	l, ok := d.logs[tp]
 	delete(d.logs, tp)
@@ -302,11 +306,20 @@ func (d *Dirs) Delete(tp kafka.TopicPartition) error {
 	ld.count.Add(-1)
 	delay := saturate.Millis(l.Config().FileDeleteDelayMs)
 	to := filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
+	var note Discarded
+	keep := false
+	if disposal == Discard {
+		note, keep = l.noteDeletion(to)
+	}
 	if err := l.renameAway(to); err != nil {
 		if ld.failure() == nil {
 			d.MarkOffline(ld.path, err)
 		}
 		return err
+	}
+	if keep {
+		ld.addDiscarded(note)
+		return nil
 	}
 	ld.mu.Lock()
 	ld.pending = append(ld.pending, pendingDelete{to, d.o.Now().Add(delay)})
@@ -347,6 +360,7 @@ func (d *Dirs) Housekeep(now time.Time) {
 		_ = l.FlushDue(now) // an error takes the directory offline
 	}
 	for _, ld := range d.dirs {
+		d.purgeDiscarded(ld, now)
 		due := now
 		if ld.lowSpace.Load() {
 			due = now.Add(farAhead)

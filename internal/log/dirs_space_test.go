@@ -138,7 +138,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustAppend(t, gone, AppendOptions{})
-	if err := d.Delete(kafka.TopicPartition{Topic: "gone", Partition: 0}); err != nil {
+	if err := d.Delete(kafka.TopicPartition{Topic: "gone", Partition: 0}, Delete); err != nil {
 		t.Fatal(err)
 	}
 	d.Housekeep(x.now)

@@ -202,7 +202,7 @@ func TestS028_delete(t *testing.T) {
 	b.create("kept", 0, Config{})
 	b.create("late", 0, Config{})
 	b.produce(long, 0, 1)
-	if err := b.dirs.Delete(kafka.TopicPartition{Topic: long, Partition: 0}); err != nil {
+	if err := b.dirs.Delete(kafka.TopicPartition{Topic: long, Partition: 0}, Delete); err != nil {
 		t.Fatal(err)
 	}
 	names := func() (out []string) {
@@ -226,7 +226,7 @@ func TestS028_delete(t *testing.T) {
 	if got := fmt.Sprint(names()); got != "[kept-0 late-0]" {
 		t.Errorf("directories %s", got)
 	}
-	if err := b.dirs.Delete(kafka.TopicPartition{Topic: "late", Partition: 0}); err != nil {
+	if err := b.dirs.Delete(kafka.TopicPartition{Topic: "late", Partition: 0}, Delete); err != nil {
 		t.Fatal(err)
 	}
 	b.kill(vfs.LoseNothing).start()
@@ -766,8 +766,12 @@ func TestVerifyAcceptsAGapAtTheEndOfASegment(t *testing.T) {
 	x.put(logName(0), both[:size])
 	x.put(timeName(0), nil)
 	x.put(indexName(0), nil)
+	if p, err := Verify(x.fs, x.dir); err != nil || len(p) != 1 {
+		t.Errorf("in a log that was never compacted Verify found %v, want the gap: %v", p, err)
+	}
+	x.put(removalName, fmt.Appendf(nil, removalFormat, 0, 0))
 	if p, err := Verify(x.fs, x.dir); err != nil || len(p) > 0 {
-		t.Errorf("%v %v", p, err)
+		t.Errorf("in a compacted log Verify found %v, want nothing: %v", p, err)
 	}
 }
 

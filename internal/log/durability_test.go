@@ -287,7 +287,7 @@ func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 	}
 	f.Trace()
 	for p := range int32(19) {
-		if err := d.Delete(kafka.TopicPartition{Topic: "t", Partition: p}); err != nil {
+		if err := d.Delete(kafka.TopicPartition{Topic: "t", Partition: p}, Delete); err != nil {
 			t.Fatal(err)
 		}
 	}

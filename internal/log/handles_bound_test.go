@@ -104,7 +104,7 @@ func TestEvictedFilesStayReadableAfterRename(t *testing.T) {
 			l.DeleteDue(b.now.Add(farAhead))
 		},
 		"deletion": func(b *broker, l *Log) {
-			if err := b.dirs.Delete(l.tp()); err != nil {
+			if err := b.dirs.Delete(l.tp(), Delete); err != nil {
 				t.Error(err)
 			}
 			b.dirs.Housekeep(b.now.Add(farAhead))

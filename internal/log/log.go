@@ -14,6 +14,8 @@
 //     checkpoints that it lowers are durable before the next append.
 //   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
 //   - A damaged segment is replaced only by a complete, verified and durable one; see [Log.Repair].
+//   - A segment ends where the next one begins, unless the cleaner wrote it. Any other gap is damage; see missing.go.
+//   - Committed records that a truncation removes are kept for a grace period; see discard.go.
 //   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
 //
 // # Lock order
@@ -93,6 +95,8 @@ type Options struct {
 	Handles *Handles
 	// space throttles or rejects writes when disk space is low. nil admits all writes.
 	space *diskspace.Monitor
+	// discards receives the committed records that the log discards. If it is nil, they are deleted.
+	discards *discardSink
 	// Background queues the flush of sealed segments after a roll. If nil, they are synced by the next Flush.
 	Background func(func())
 	// OnFlushed is called, with no locks held, after a deferred flush advances View.AckEnd or fails.
@@ -255,6 +259,7 @@ func (l *Log) publish() {
 		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
 		active: l.active, remote: l.remote, presumed: l.remotePresumed, unverified: l.epochsUnverified,
 		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base, Removal: l.removal,
+		removalSaved: l.removalSaved, truncations: l.truncations,
 	}
 	if l.heldFrom >= 0 {
 		v.AckEnd = min(l.heldFrom, l.leo)

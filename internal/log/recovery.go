@@ -93,6 +93,9 @@ type loader struct {
 	dropped       int64 // bytes
 	scanned       int   // segments
 	lastMeta      activeMeta
+	// replaced has the base offsets of the empty files that stand for missing ones.
+	replaced  []int64
+	compacted bool // the log may have gaps that the cleaner made
 }
 
 func (d *loader) closeFiles() {
@@ -110,6 +113,9 @@ func (d *loader) load() error {
 		return err
 	}
 	if err := d.l.readRemoval(); err != nil {
+		return err
+	}
+	if err := d.replaceMissingFiles(); err != nil {
 		return err
 	}
 	bases, err := d.files()
@@ -140,6 +146,7 @@ func (d *loader) load() error {
 		return err
 	}
 	d.reportLoss()
+	d.reportMissing()
 	return nil
 }
 
@@ -291,6 +298,10 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	if st.size == 0 && next < 0 && d.indexesEmpty(seg.base) {
 		return d.isCleanEnd(st.end), nil
 	}
+	// The indexes of an emptied segment are left as they are, because in a compacted log they are the only evidence.
+	if st.size == 0 && next >= 0 && d.markIfMissing(i, next) {
+		return true, nil
+	}
 	txns, txnErr, err := l.readTxnIndex(seg.base)
 	if err != nil {
 		return false, err
@@ -330,6 +341,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 			return true, nil
 		}
 		if err := l.saveIndexes(seg.base, st, true); err != nil {
+			d.markIfMissing(i, next)
 			st.end = next
 			return IsFull(err), ifNotFull(err) // on a full disk, keep the indexes in memory
 		}
@@ -338,6 +350,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 		return false, &overflowError{seg.base, st.end - 1}
 	}
 	if next >= 0 {
+		d.markIfMissing(i, next)
 		*st = compactIndexes(*st, l.indexFiles(seg.base))
 		st.end = next
 	}
@@ -489,6 +502,9 @@ func (d *loader) recoverSegments() error {
 			return err
 		}
 		d.scanned++
+		if slices.Contains(d.replaced, d.segs[i].base) && d.markIfMissing(i, d.segs[i+1].base) {
+			continue // no crash removed this file, so the later segments are not suspect
+		}
 		if invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i) {
 			return d.endLogAt(i, invalid)
 		}
@@ -633,15 +649,25 @@ func (l *Log) scanned(bytes int64) {
 
 // dropAfter deletes the segments after index i.
 func (d *loader) dropAfter(i int) error {
-	gone := d.segs[i+1:]
+	l, gone, bytes := d.l, d.segs[i+1:], int64(0)
 	for j := range gone {
 		size, err := gone[j].file.Size()
 		if err != nil {
 			return err
 		}
-		d.dropped += size
+		bytes += size
 	}
-	if err := d.l.retireSegments(gone, true); err != nil {
+	d.dropped += bytes
+	// Committed records after a hole cannot stay in the log, but they are intact and may be the only copy.
+	var keep *discarding
+	if len(gone) > 0 && gone[0].base < l.o.HighWatermark && d.kept == "" {
+		var err error
+		const cause = "recovery found that earlier records are lost"
+		if keep, err = l.startDiscarding(gone[0].base, l.o.HighWatermark, bytes, cause); err != nil {
+			return err
+		}
+	}
+	if err := l.retireSegments(gone, true, keep); err != nil {
 		return err
 	}
 	for _, s := range gone {
@@ -662,7 +688,7 @@ func (d *loader) decideBounds() error {
 			return &CorruptError{l.o.Dir, logName(d.segs[0].base), l.leo, fmt.Errorf("%s has the log start offset %d, "+
 				"which is beyond the log; stop the node cleanly and correct that entry", LogStartCheckpoint, l.o.LogStart)}
 		}
-		if err := l.retireSegments(d.segs, true); err != nil {
+		if err := l.retireSegments(d.segs, true, nil); err != nil {
 			return err
 		}
 		for _, s := range d.segs {

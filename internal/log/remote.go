@@ -2,7 +2,6 @@ package log
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"math"
 	"path/filepath"
@@ -75,54 +74,87 @@ func (l *Log) setRemote(remote bool) (err error) {
 	return err
 }
 
-// Offload deletes the oldest local segments that breach local retention and whose records r has, without changing the
-// log start offset. A negative limit is no limit. It rolls an active segment that breaches them, so that it can be
-// uploaded. blocked reports that a segment is due but not in r.
-func (l *Log) Offload(now time.Time, r Remote, retentionMs, retentionBytes int64) (blocked bool, err error) {
+// LocalRetentionEnd returns the offset below which the segments breach local retention; a negative limit is no limit.
+// It rolls an active segment that breaches it, so that it can be uploaded.
+func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64) (int64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
-		return false, err
-	}
-	covered := l.logStart
-	if common, ok := r.CommonEnd(l.epochs, l.hw); ok && r.Start <= l.logStart {
-		covered = max(covered, common)
+		return 0, err
 	}
 	size := l.sealedSize + l.active.size
 	due := func(i int) bool {
 		size -= l.stateOf(i).size
-		return retentionBytes >= 0 && size >= retentionBytes ||
-			retentionMs >= 0 && now.UnixMilli()-l.retentionTimestamp(i) > retentionMs
+		tooLarge := retentionBytes >= 0 && size >= retentionBytes
+		tooOld := retentionMs >= 0 && now.UnixMilli()-l.retentionTimestamp(i) > retentionMs
+		return tooLarge || tooOld
 	}
 	n, last := 0, len(l.list.segs)-1
-	for ; n < last && due(n); n++ {
-		if blocked = l.list.segs[n+1].base > covered; blocked {
-			break
-		}
+	for n < last && due(n) {
+		n++
 	}
+	end := l.list.segs[n].base
 	if n == last && l.active.size > 0 && l.hw == l.leo && due(last) {
 		if err := l.roll(l.leo); ifNotFull(err) != nil {
-			return false, l.diskError("roll", err)
+			return 0, l.diskError("roll", err)
 		}
-		blocked = true
+		end = l.list.last().base
 	}
+	return end, nil
+}
+
+// SegmentEnd returns the offset after the local segment that contains offset.
+func (v *View) SegmentEnd(offset int64) int64 {
+	if i := v.list.find(offset); i+1 < len(v.list.segs) {
+		return v.list.segs[i+1].base
+	}
+	return v.EndOffset
+}
+
+// ErrTruncated is returned by Offload if the records that the caller has checked may have been replaced since.
+var ErrTruncated = errors.New("the log was truncated meanwhile")
+
+// Offload removes the local segments that end at or below end, without changing the log start offset. The caller has
+// compared their records, as they are in checked, with the remote tier (P13).
+func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	if checked.log != l || checked.truncations != l.truncations {
+		return ErrTruncated
+	}
+	n := l.list.find(min(end, l.hw))
 	if n == 0 {
-		return blocked, nil
+		return nil
 	}
 	if !l.remote || l.remotePresumed {
 		if err := l.setRemote(true); err != nil {
-			return false, l.diskError("write "+remoteMarker, err)
+			return l.diskError("write "+remoteMarker, err)
 		}
 		l.publish()
 		l.positionsUnsaved = true
 		if err := ifNotFull(l.savePositionsDue()); err != nil {
-			return false, err
+			return err
 		}
 	}
 	if err := l.keepProducersAt(n); err != nil {
-		return false, l.offlineUnlessTyped("sync producer snapshot", err)
+		return l.offlineUnlessTyped("sync producer snapshot", err)
 	}
-	return blocked, l.removeOldest(n, "local retention")
+	var keep *discarding
+	if disposal == Discard {
+		bytes := int64(0)
+		for i := range n {
+			bytes += l.stateOf(i).size
+		}
+		var err error
+		const cause = "local retention, although the remote log has given up these offsets"
+		if keep, err = l.startDiscarding(l.localStart(), l.list.segs[n].base, bytes, cause); err != nil {
+			return l.offlineUnlessTyped("keep discarded records", err)
+		}
+	}
+	return l.removeOldest(n, "local retention", keep)
 }
 
 // keepProducersAt makes the producer snapshot at the base of segment i durable, because replay cannot rebuild it once
@@ -140,9 +172,15 @@ func (l *Log) keepProducersAt(i int) error {
 	return ifNotFull(vfs.WriteFileAtomic(l.o.FS, path, producer.FormatSnapshot(&p)))
 }
 
-// AdoptRemote raises the log start offset to that of r, and restores the leader epochs of remote records after the
-// epoch checkpoint was lost. It does nothing if r belongs to a different history.
-func (l *Log) AdoptRemote(r Remote) error {
+// AdoptRemote is RestoreEpochs, and also raises the log start offset to that of r. That deletes local records, so the
+// caller must have compared the log with r by content.
+func (l *Log) AdoptRemote(r Remote) error { return l.adoptRemote(r, r.Start) }
+
+// RestoreEpochs restores the leader epochs of remote records after the epoch checkpoint was lost. It does nothing if r
+// belongs to a different history.
+func (l *Log) RestoreEpochs(r Remote) error { return l.adoptRemote(r, 0) }
+
+func (l *Log) adoptRemote(r Remote, logStart int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
@@ -183,8 +221,8 @@ func (l *Log) AdoptRemote(r Remote) error {
 			}
 		}
 	}
-	if r.Start > l.logStart {
-		l.moveLogStart(r.Start, "the remote log's start")
+	if logStart > l.logStart {
+		l.moveLogStart(logStart, "the remote log's start")
 		l.positionsUnsaved = true
 	}
 	return l.savePositionsDue()
@@ -208,9 +246,9 @@ func (l *Log) DropRemote(reason string) error {
 	return nil
 }
 
-// StartAfterRemote deletes all local data and continues the log at r.End, with the log start offset and epochs of r and
+// StartAfterRemote removes all local data and continues the log at r.End, with the log start offset and epochs of r and
 // the producer snapshot at r.End. After a crash the log is either a prefix of the old one or has all of the new state.
-func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string) error {
+func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string, disposal Disposal) error {
 	producers, err := producer.ParseSnapshot(snapshot)
 	if err != nil {
 		return err
@@ -223,12 +261,7 @@ func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string) error {
 	if err := l.usable(); err != nil {
 		return err
 	}
-	from, bytes := l.leo, l.sealedSize+l.active.size
-	if err := l.dropAll(r, producers); err != nil {
-		return l.offlineUnlessTyped("truncate", err)
-	}
-	l.event(Event{Kind: EventStartedAt, From: from, To: r.End, Bytes: bytes, Cause: reason})
-	return nil
+	return l.restart(r, producers, reason, disposal)
 }
 
 // writeRemoteState durably writes the state of a log that continues r, or removes the marker if r is empty. The log has
@@ -247,8 +280,8 @@ func (l *Log) writeRemoteState(r Remote, producers *producer.Table) error {
 	return l.setRemote(true)
 }
 
-// Sealed is the part [Start, End) of a sealed segment, with the state that an upload needs. It keeps only that
-// segment's file open. The caller must Release it.
+// Sealed is the part [Start, End) of one segment that will not change, with the state that an upload needs. It keeps
+// only that segment's file open. The caller must Release it.
 type Sealed struct {
 	Start, End int64
 	// Batches begins with the batch that contains Start.
@@ -258,15 +291,29 @@ type Sealed struct {
 	Aborted []index.TxnEntry
 	// Producers is the producer snapshot at End.
 	Producers []byte
+	// Compacted is View.MayBeCompacted.
+	Compacted bool
 
-	seg *segment
-	dir string
+	extent extent
 }
 
 // Sealed returns the rest of the segment that contains offset, which must be local. It returns nil unless that segment
 // is sealed and below the last stable offset. previous, if not nil, is an earlier result of the same leader epoch; it
-// shortens the replay for a segment without a producer snapshot. It syncs the segment if that is still pending.
+// shortens the replay for a segment without a producer snapshot. It syncs the segment if that is still pending, and
+// returns *CorruptError if it is known to be damaged.
 func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	if v.list.find(offset) == len(v.list.segs)-1 {
+		return nil, nil
+	}
+	return v.SealedTo(offset, v.EndOffset, previous)
+}
+
+// SealedTo is like Sealed, but ends at the batch boundary to if the segment continues beyond it. That segment may be
+// the active one.
+func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
 	if err := v.usable(); err != nil {
 		return nil, err
 	}
@@ -274,21 +321,30 @@ func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
 		return nil, &OffsetOutOfRangeError{Requested: offset, LogStart: v.LocalLogStartOffset, EndOffset: v.EndOffset}
 	}
 	i := v.list.find(offset)
-	if i == len(v.list.segs)-1 || v.list.segs[i+1].base > v.LastStableOffset {
+	s := &Sealed{Start: offset, End: min(to, v.SegmentEnd(offset)), Epochs: v.Epochs, Compacted: v.MayBeCompacted()}
+	if s.End <= offset || s.End > v.LastStableOffset {
 		return nil, nil
 	}
-	s := &Sealed{Start: offset, End: v.list.segs[i+1].base, Epochs: v.Epochs, seg: v.list.segs[i], dir: v.dir}
 	// A sole replica is elected cleanly after a power loss, and would then remove the uploaded records that it lost.
 	if v.log.RecoveryPoint() < s.End {
-		if err := v.log.flushSealed(); err != nil {
+		flush := v.log.flushSealed
+		if i == len(v.list.segs)-1 {
+			flush = v.log.Flush
+		}
+		if err := flush(); err != nil {
 			return nil, err
 		}
 	}
-	position, err := v.endPosition(i, offset)
-	if err != nil {
+	var err error
+	if s.extent, err = v.extent(i, offset, s.End); err != nil {
 		return nil, err
 	}
-	s.Batches = io.NewSectionReader(s.seg.lent, position, v.state(i).size-position)
+	if s.End < s.extent.limit {
+		if s.extent.end, err = v.endPosition(i, s.End); err != nil {
+			return nil, err
+		}
+	}
+	s.Batches = io.NewSectionReader(s.extent.seg.lent, s.extent.pos, s.extent.end-s.extent.pos)
 	if s.Producers, err = v.ProducersAt(s.End, previous); err != nil {
 		return nil, err
 	}
@@ -299,33 +355,20 @@ func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
 			}
 		}
 	}
-	s.seg.refs.Add(1)
+	s.extent.seg.refs.Add(1)
 	return s, nil
 }
 
 // Release invalidates Batches.
-func (s *Sealed) Release() { s.seg.release() }
+func (s *Sealed) Release() { s.extent.seg.release() }
 
-// Scan calls visit for each batch, which is valid during the call. It returns *CorruptError for an invalid one.
+// Scan calls visit for each batch, which is valid during the call. It returns *CorruptError for one that fails the
+// checks of Scrub.
 func (s *Sealed) Scan(visit func(record.Batch)) error {
-	_, position, size := s.Batches.Outer()
-	scanner := &batchScanner{file: s.seg.lent, pos: position, end: position + size}
-	for next := s.Start; ; {
-		b, err := scanner.next()
-		if err == nil && (b.LastOffset() < next || b.LastOffset() >= s.End) {
-			err = fmt.Errorf("%w: offsets %d to %d are out of order", errTorn, b.BaseOffset(), b.LastOffset())
-		}
-		switch {
-		case err == io.EOF:
-			return nil
-		case errors.Is(err, errTorn):
-			return &CorruptError{Dir: s.dir, Segment: logName(s.seg.base), Offset: next, Err: err}
-		case err != nil:
-			return err
-		}
+	return s.extent.scan(func(b record.Batch) error {
 		visit(b)
-		next = b.NextOffset()
-	}
+		return nil
+	})
 }
 
 // ProducersAt returns the producer snapshot at a local batch boundary, without blocking appends. It replays the batches

@@ -1,6 +1,7 @@
 package log
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"testing"
@@ -73,11 +74,7 @@ func afterEachCrash(t *testing.T, change func(*Log) error, check func(recovered 
 }
 
 func TestCrashDuringOffloadKeepsTheLogStartEpochsAndProducers(t *testing.T) {
-	epochs, _ := epoch.New(epoch.Entry{Epoch: 1})
-	afterEachCrash(t, func(l *Log) error {
-		_, err := l.Offload(time.Now(), Remote{End: 3, Epochs: epochs}, -1, 1)
-		return err
-	}, func(l *Log, completed bool) {
+	afterEachCrash(t, func(l *Log) error { return offloadBelow(l, 3) }, func(l *Log, completed bool) {
 		v := l.View()
 		defer v.Release()
 		if got := describeTiered(l); got != fmt.Sprint("0 ", v.LocalLogStartOffset, " 4 {1:0} 4") ||
@@ -92,7 +89,7 @@ func TestCrashDuringARebuildLeavesAPrefixOrTheNewState(t *testing.T) {
 	one := map[int64]*producer.State{9: {ID: 9, TxnFirstOffset: -1}}
 	snapshot := producer.FormatSnapshot(&producer.Table{ByID: one})
 	afterEachCrash(t, func(l *Log) error {
-		return l.StartAfterRemote(Remote{End: 100, Epochs: epochs}, snapshot, "test")
+		return l.StartAfterRemote(Remote{End: 100, Epochs: epochs}, snapshot, "test", Delete)
 	}, func(l *Log, completed bool) {
 		v := l.View()
 		defer v.Release()
@@ -102,25 +99,22 @@ func TestCrashDuringARebuildLeavesAPrefixOrTheNewState(t *testing.T) {
 	})
 }
 
-func TestOffloadDeletesOnlyWhatTheSameHistoryHasUploaded(t *testing.T) {
-	for name, c := range map[string]struct {
-		start, end int64
-		epochs     []epoch.Entry
-		want       int64
-	}{
-		"nothing uploaded":    {0, 0, nil, 0},
-		"partly uploaded":     {0, 2, []epoch.Entry{{Epoch: 1}}, 2},
-		"other history":       {0, 4, []epoch.Entry{{Epoch: 0}}, 0},
-		"diverges at 1":       {0, 4, []epoch.Entry{{Epoch: 1}, {Epoch: 2, StartOffset: 1}}, 1},
-		"remote starts later": {2, 4, []epoch.Entry{{Epoch: 1, StartOffset: 2}}, 0},
-	} {
-		disk := vfs.NewMem()
-		l := fourProducers(t, disk, disk)
-		epochs, _ := epoch.New(c.epochs...)
-		blocked, err := l.Offload(time.Now(), Remote{c.start, c.end, epochs}, -1, 1)
-		if got := describeTiered(l); err != nil || !blocked || got != fmt.Sprint("0 ", c.want, " 4 {1:0} 4") {
-			t.Errorf("%s: %s, blocked=%t, %v", name, got, blocked, err)
-		}
+func offloadBelow(l *Log, end int64) error {
+	v := l.View()
+	defer v.Release()
+	return l.Offload(v, end, Delete)
+}
+
+func TestOffloadRejectsAComparisonFromBeforeATruncation(t *testing.T) {
+	disk := vfs.NewMem()
+	l := fourProducers(t, disk, disk)
+	checked := l.View()
+	defer checked.Release()
+	if err := l.TruncateTo(3, "test"); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.Offload(checked, 2, Delete); !errors.Is(err, ErrTruncated) {
+		t.Errorf("Offload returned %v and left %s, want ErrTruncated", err, describeTiered(l))
 	}
 }
 
@@ -128,8 +122,7 @@ func TestOffloadDeletesOnlyWhatTheSameHistoryHasUploaded(t *testing.T) {
 func TestTruncationBelowTheLocalLogKeepsTheLogStart(t *testing.T) {
 	disk := vfs.NewMem()
 	l := fourProducers(t, disk, disk)
-	epochs, _ := epoch.New(epoch.Entry{Epoch: 1})
-	if _, err := l.Offload(time.Now(), Remote{End: 3, Epochs: epochs}, -1, 1); err != nil {
+	if err := offloadBelow(l, 3); err != nil {
 		t.Fatal(err)
 	}
 	if err := l.TruncateTo(2, "test"); err != nil || describeTiered(l) != "0 0 0 {} 0" {

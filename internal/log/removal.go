@@ -93,7 +93,7 @@ func (l *Log) RestartCopy(source Removal, start int64, reason string) error {
 		return err
 	}
 	if l.leo != start || l.logStart != start || len(l.producers.ByID) > 0 {
-		if err := l.startAt(start, reason); err != nil {
+		if err := l.startAt(start, reason, Delete); err != nil {
 			return err
 		}
 	}

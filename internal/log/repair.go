@@ -125,8 +125,10 @@ func (r *repairing) splice(peers []Peer) error {
 	}
 	st := r.view.state(r.at)
 	return r.rewrite(r.at, r.at+1, "its damaged batches were replaced", func(w *cleanedWriter) error {
-		w.state.txns = slices.Clone(st.txns) // the records stay the same
-		add := func(b record.Batch) error { return r.written(w.add(b, index.TxnEntry{}, false)) }
+		add, err := r.adder(w)
+		if err != nil {
+			return err
+		}
 		pos := int64(0)
 		for _, d := range r.ranges {
 			if err := r.scanLocal(r.at, pos, d.pos, add); err != nil {
@@ -139,6 +141,26 @@ func (r *repairing) splice(peers []Peer) error {
 		}
 		return r.scanLocal(r.at, pos, st.size, add)
 	}, nil)
+}
+
+// adder returns the function that appends a batch to the segment that replaces the damaged one.
+func (r *repairing) adder(w *cleanedWriter) (func(record.Batch) error, error) {
+	st := r.view.state(r.at)
+	if !st.incomplete {
+		w.state.txns = slices.Clone(st.txns) // the records stay the same
+		return func(b record.Batch) error { return r.written(w.add(b, index.TxnEntry{}, false)) }, nil
+	}
+	// The index of aborted transactions was lost with the batches. Without it, read_committed would return their records.
+	snapshot, err := r.view.ProducersAt(max(r.view.list.segs[r.at].base, r.view.LocalLogStartOffset), nil)
+	if err != nil {
+		return nil, err
+	}
+	producers, err := producer.ParseSnapshot(snapshot)
+	return func(b record.Batch) error {
+		entry, aborted := producers.Appended(b, 0)
+		producers.Replicated(b.NextOffset())
+		return r.written(w.add(b, entry, aborted))
+	}, err
 }
 
 // scanLocal calls fn with the batches in the bytes [pos, end) of segment i.
@@ -221,6 +243,9 @@ func (r *repairing) fill(d damagedRange, peers []Peer, add func(record.Batch) er
 	f := filling{next: max(d.from, r.view.LogStartOffset), pos: d.pos, dense: true, same: true}
 	if f.next >= d.to {
 		return nil
+	}
+	if d.missing() && r.compacted {
+		return errCompactedDifferently // nothing is left that shows which records this replica had kept
 	}
 	// In a compacted log, more bytes would be records that this replica has removed, perhaps with their tombstones.
 	complete := func() bool {
@@ -412,8 +437,11 @@ func (r *repairing) rewrite(from, to int, how string, write func(*cleanedWriter)
 	if _, err := l.o.space.Admit(int(size), l.o.Now); err != nil {
 		return err
 	}
+	modified := l.now() // if the file was removed
 	info, err := l.o.FS.Stat(filepath.Join(r.dir, logName(old[len(old)-1].base)))
-	if err != nil {
+	if err == nil {
+		modified = info.ModTime()
+	} else if !isNotExist(err) {
 		return err
 	}
 	w := &cleanedWriter{l: l, dir: r.dir, limit: math.MaxInt32}
@@ -422,7 +450,7 @@ func (r *repairing) rewrite(from, to int, how string, write func(*cleanedWriter)
 		err = write(w)
 	}
 	if err == nil {
-		err = r.written(w.finish(info.ModTime()))
+		err = r.written(w.finish(modified))
 	}
 	if err == nil {
 		err = r.swap(old, w, how, prepare)

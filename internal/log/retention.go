@@ -43,10 +43,13 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 }
 
 // LogStartToSave returns the log start offset and whether it must be checkpointed, which is when the first segment's
-// name does not imply it. It never does in a tiered log.
+// name does not imply it. It never does in a tiered log. A closed log with records saves it anyway, so that the next
+// Open notices if the first segment has disappeared.
 func (l *Log) LogStartToSave() (int64, bool) {
 	v := l.cur.Load()
-	return v.LogStartOffset, v.LogStartOffset > v.firstBase || v.remote || l.config.Load().Tiered || l.retiring.Load()
+	implied := v.LogStartOffset <= v.firstBase && !v.remote && !l.config.Load().Tiered && !l.retiring.Load()
+	closedWithRecords := v.closed && v.EndOffset > v.LogStartOffset
+	return v.LogStartOffset, !implied || closedWithRecords
 }
 
 // Retain deletes segments that are below the log start offset or breach retention.bytes or retention.ms, and returns
@@ -62,7 +65,7 @@ func (l *Log) Retain(now time.Time) (int, error) {
 	n, err := l.retainWhile("log start", func(i int) bool {
 		return i+1 < len(l.list.segs) && l.list.segs[i+1].base <= l.logStart
 	})
-	if err != nil || !c.Cleanup.Deletes() || c.Tiered {
+	if err != nil || !c.Cleanup.Deletes() || c.Tiered || c.Paused(now) {
 		return n, err
 	}
 	if total := l.sealedSize + l.active.size; c.RetentionBytes >= 0 && total >= c.RetentionBytes {
@@ -152,14 +155,14 @@ func (l *Log) deleteOldest(n int, cause string) error {
 	if newStart := l.list.segs[n].base; newStart > l.logStart {
 		l.moveLogStart(newStart, cause)
 	}
-	return l.removeOldest(n, cause)
+	return l.removeOldest(n, cause, nil)
 }
 
 // removeOldest takes the n oldest segments out of the log, then renames their files.
-func (l *Log) removeOldest(n int, cause string) error {
+func (l *Log) removeOldest(n int, cause string, keep *discarding) error {
 	gone := l.list.segs[:n]
 	newStart := l.list.segs[n].base
-	event := Event{Kind: EventSegmentsDeleted, From: gone[0].base, To: newStart, Cause: cause}
+	event := Event{Kind: EventSegmentsDeleted, From: gone[0].base, To: newStart, Cause: keep.explain(cause)}
 	for i := range gone {
 		event.Bytes += l.stateOf(i).size
 	}
@@ -167,7 +170,7 @@ func (l *Log) removeOldest(n int, cause string) error {
 	l.retiring.Store(true)
 	l.setSegments(slices.Clone(l.list.segs[n:]))
 	l.publish()
-	if err := l.retireSegments(gone, false); err != nil {
+	if err := l.retireSegments(gone, false, keep); err != nil {
 		return l.offlineUnlessTyped("delete segments", err)
 	}
 	l.retiring.Store(false)
@@ -178,8 +181,8 @@ func (l *Log) removeOldest(n int, cause string) error {
 }
 
 // retireSegments renames segment files for deletion after file.delete.delay.ms. Truncation sets newestFirst, so that a
-// crash leaves no gap.
-func (l *Log) retireSegments(segs []*segment, newestFirst bool) error {
+// crash leaves no gap. keep, if not nil, gets the .log files instead.
+func (l *Log) retireSegments(segs []*segment, newestFirst bool, keep *discarding) error {
 	if len(segs) == 0 {
 		return nil
 	}
@@ -190,9 +193,16 @@ func (l *Log) retireSegments(segs []*segment, newestFirst bool) error {
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for _, s := range order {
 		s.pin()
-		for _, name := range [...]string{
-			logName(s.base), indexName(s.base), timeName(s.base), txnName(s.base), snapshotName(s.base),
-		} {
+		// The indexes go first. Open takes indexes without their .log file for the traces of a missing one.
+		for _, name := range [...]string{indexName(s.base), timeName(s.base), txnName(s.base)} {
+			if err := l.retireFile(name, due); err != nil {
+				return err
+			}
+		}
+		if err := keep.take(s); err != nil {
+			return err
+		}
+		for _, name := range [...]string{logName(s.base), snapshotName(s.base)} {
 			if err := l.retireFile(name, due); err != nil {
 				return err
 			}

@@ -82,6 +82,8 @@ type salvage struct {
 	bases, snapshots  []int64 // offsets in the file names
 	logStart, flushed int64
 	cleanedTo         int64
+	compacted         bool    // see everCompacted
+	missing           []int64 // see missingFiles; they are among bases
 	epochs            epoch.Cache
 	// The transaction indexes and the newest flushed snapshot were written from intact batches.
 	aborted    map[int64][]index.TxnEntry // by producer
@@ -146,6 +148,22 @@ func (s *salvage) readEvidence(execute bool) error {
 	}
 	s.epochs, _ = epoch.Read(s.fs, s.path(epoch.CheckpointName)) // without it, a hole continues the previous epoch
 	s.aborted = map[int64][]index.TxnEntry{}
+	closed, err := readClosedLog(s.fs, s.dir)
+	if err != nil {
+		return err
+	}
+	s.compacted = everCompacted(names, s.cleanedTo)
+	s.missing = slices.DeleteFunc(closed.missingFiles(names), func(base int64) bool { return base >= s.flushed })
+	for _, base := range s.missing {
+		names = append(names, logName(base))
+		if !execute {
+			continue
+		}
+		if err := vfs.WriteFileAtomic(s.fs, s.path(logName(base)), nil); err != nil {
+			return err
+		}
+	}
+	slices.Sort(names)
 	for _, name := range names {
 		offset, ok := fileOffset(name)
 		if ok && name == logName(offset) {
@@ -215,6 +233,11 @@ func (s *salvage) readAborted() error {
 // scan finds the holes of segment i. done is set at invalid data that was never flushed, which recovery truncates.
 func (s *salvage) scan(i int) (done bool, err error) {
 	name := logName(s.bases[i])
+	if slices.Contains(s.missing, s.bases[i]) {
+		s.beginSegment(i)
+		s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: s.bases[i+1]}, missing: true})
+		return false, nil
+	}
 	f, err := s.fs.OpenFile(s.path(name), os.O_RDONLY, 0)
 	if err != nil {
 		return false, err
@@ -240,9 +263,7 @@ func (s *salvage) scan(i int) (done bool, err error) {
 			s.intact(b)
 			continue
 		case err == io.EOF:
-			// Compaction can remove the end of a sealed segment; see loader.holeAfter.
-			sealed := i+1 < len(s.bases) && s.bases[i+1] <= max(s.flushed, s.cleanedTo)
-			if to := min(limit, s.flushed); !sealed && max(s.next, s.logStart) < to {
+			if to := min(limit, s.flushed); s.endsEarly(i, size) && max(s.next, s.logStart) < to {
 				s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to}, pos: pos, missing: true})
 			}
 			return false, nil
@@ -264,6 +285,16 @@ func (s *salvage) scan(i int) (done bool, err error) {
 		s.damaged(&hole{Loss: Loss{Segment: name, From: s.next, To: to, Bytes: end - pos}, pos: pos, missing: missing})
 		batches = &batchScanner{file: f, pos: end, end: size}
 	}
+}
+
+// endsEarly reports whether offsets that follow the last batch of segment i, which has size bytes, would be a loss.
+// Compaction can remove the end of a sealed segment; see loader.holeAfter.
+func (s *salvage) endsEarly(i int, size int64) bool {
+	if i+1 == len(s.bases) || s.bases[i+1] > max(s.flushed, s.cleanedTo) {
+		return true
+	}
+	extent := sealedExtent{base: s.bases[i], size: size, end: s.next, next: s.bases[i+1]}
+	return extent.lacksBatches(s.fs, s.dir, s.logStart, s.compacted)
 }
 
 // checkOrder returns errTorn if the base offset or leader epoch of b, which its CRC does not cover, is damaged.

@@ -149,6 +149,11 @@ func (l *Log) TakeSuspects() (bases []int64) {
 // error takes the directory offline.
 func (l *Log) Scrub(offset int64, throttle func(bytes int) error) (next int64, err error) {
 	s, err := l.startScrub(offset, throttle)
+	if s.seg != nil && isNotExist(err) {
+		// The file was removed while the log was open. Readers may still have it open, but it would not survive a restart.
+		gone := damagedRange{from: s.seg.base, to: s.limit, end: s.size, cause: "was removed"}
+		return s.limit, ignoreChanged(s.record([]damagedRange{gone}))
+	}
 	if err != nil || s.file == nil {
 		return s.limit, err
 	}
@@ -160,10 +165,14 @@ func (l *Log) Scrub(offset int64, throttle func(bytes int) error) (next int64, e
 	if err == nil {
 		err = s.record(found)
 	}
+	return s.limit, ignoreChanged(err)
+}
+
+func ignoreChanged(err error) error {
 	if err == errSegmentChanged {
-		err = nil
+		return nil
 	}
-	return s.limit, err
+	return err
 }
 
 // scrubbing is the state of one Scrub call. It holds no view, which would delay truncations, so its result counts only
@@ -174,6 +183,7 @@ type scrubbing struct {
 	file        vfs.File // nil if there is nothing to scan
 	disk        io.ReaderAt
 	size, limit int64 // bytes, and the offset after the segment
+	incomplete  bool  // see segmentState
 	logStart    int64
 	epochs      epoch.Cache
 	truncations int
@@ -193,7 +203,7 @@ func (l *Log) startScrub(offset int64, throttle func(int) error) (*scrubbing, er
 	i := l.list.find(max(offset, l.logStart))
 	s.seg, s.size = l.list.segs[i], l.active.size
 	if i+1 < len(l.list.segs) {
-		s.size, s.limit = s.seg.sealed.size, l.list.segs[i+1].base
+		s.size, s.limit, s.incomplete = s.seg.sealed.size, l.list.segs[i+1].base, s.seg.sealed.incomplete
 	}
 	if s.size == 0 {
 		return s, nil
@@ -284,6 +294,8 @@ func (s *scrubbing) scan() (found []damagedRange, err error) {
 	}
 	if open {
 		found[len(found)-1].to, found[len(found)-1].end = s.limit, s.size
+	} else if s.incomplete && next < s.limit {
+		found = append(found, missingRange(next, s.limit, s.size))
 	}
 	return found, nil
 }

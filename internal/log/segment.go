@@ -107,7 +107,7 @@ func (st segmentState) truncate(base, pos, end int64) segmentState {
 		n++
 	}
 	st.txns = st.txns[:n:n]
-	st.size, st.end = pos, end
+	st.size, st.end, st.incomplete = pos, end, false
 	return st
 }
 

@@ -48,6 +48,9 @@ func sweep(fsys vfs.FS, dir string) ([]string, error) {
 	if err != nil || !slices.ContainsFunc(names, isLeftover) {
 		return names, err
 	}
+	if err := removeIndexesOfDeleted(fsys, dir, names); err != nil {
+		return nil, err
+	}
 	if err := sweepLeftovers(fsys, dir, names); err != nil {
 		return nil, err
 	}

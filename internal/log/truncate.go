@@ -16,7 +16,8 @@ import (
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
 // it only drops epochs without records. Existing views are unaffected. Protecting them and lowering the recovery point
 // need disk space, so on a full disk it may remove nothing and return an error for which IsFull is true. It also changes
-// nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches, or ErrNeedsRepair.
+// nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches, or ErrNeedsRepair. If offset is
+// below the high watermark, the removed records are kept for the grace period.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	err := l.truncateTo(offset, reason, false)
 	if err == errNotContiguous {
@@ -43,10 +44,11 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 		}
 		return nil
 	case offset < l.list.segs[0].base:
-		return l.startAt(min(offset, l.logStart), reason)
+		return l.startAt(min(offset, l.logStart), reason, l.disposalFrom(offset))
 	}
 	from, bytes, committed := l.leo, l.sealedSize+l.active.size, l.cur.Load().HighWatermark
-	if err := l.truncateAt(offset, scrubbed); err != nil {
+	kept, err := l.truncateAt(offset, scrubbed, reason)
+	if err != nil {
 		if _, inside := errors.AsType[*InsideDamageError](err); inside || err == errNotContiguous ||
 			errors.Is(err, ErrNeedsRepair) {
 			return err
@@ -57,10 +59,19 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 		return l.offlineUnlessTyped("truncate", err)
 	}
 	l.event(Event{
-		Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size, Cause: reason,
-		Committed: l.leo < committed,
+		Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size,
+		Cause: kept.explain(reason), Committed: l.leo < committed,
 	})
 	return nil
+}
+
+// disposalFrom returns what happens to the records from offset on when a truncation removes them. Removing uncommitted
+// records is routine after a leader change. The caller holds mu.
+func (l *Log) disposalFrom(offset int64) Disposal {
+	if max(offset, l.localStart()) < l.hw {
+		return Discard
+	}
+	return Delete
 }
 
 func (l *Log) offlineUnlessTyped(op string, err error) error {
@@ -76,51 +87,56 @@ func (l *Log) offlineUnlessTyped(op string, err error) error {
 	return l.offline(op, err)
 }
 
-func (l *Log) truncateAt(offset int64, scrubbed bool) error {
+// truncateAt removes the batches from offset on, which is in a local segment. It returns where they are kept, or nil.
+func (l *Log) truncateAt(offset int64, scrubbed bool, reason string) (keep *discarding, err error) {
 	i := l.list.find(offset)
 	seg := l.list.segs[i]
 	st := l.active
 	if i < len(l.list.segs)-1 {
-		var err error
 		if st, err = seg.sealed.inMemory(); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	if _, d := seg.unreadableAround(offset); d != nil && max(d.from, l.logStart) < offset {
-		return &InsideDamageError{Offset: offset, From: max(d.from, l.logStart)}
+		return nil, &InsideDamageError{Offset: offset, From: max(d.from, l.logStart)}
 	}
 	pos, end, err := findTruncationPoint(seg, &st, offset, scrubbed)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	st = st.truncate(seg.base, pos, end)
 	if st.maxTimestamp, err = scanMaxTimestamp(seg.file, seg.base, &st); err != nil {
-		return err
+		return nil, err
 	}
 	first, err := firstTimestamp(seg.file, st.size)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	producers, err := l.producersAt(i, &st)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := l.lowerRecoveryPoint(end); err != nil {
-		return err
+		return nil, err
 	}
 	// Copy before changing anything, so that a full disk only delays the truncation until the readers have finished.
 	copied := l.hasReaders(seg)
 	if copied {
 		if err := l.copyPrefix(seg, st.size); err != nil {
-			return l.diskError("truncate", err)
+			return nil, l.diskError("truncate", err)
+		}
+	}
+	if l.disposalFrom(end) == Discard {
+		if keep, err = l.discardTail(i, pos, end, reason); err != nil {
+			return nil, err
 		}
 	}
 	if seg.damage.Swap(nil) != nil {
 		defer l.Suspect(seg.base) // the damaged positions may be reused
 	}
 	l.truncations++
-	if err := l.retireSegments(l.list.segs[i+1:], true); err != nil {
-		return err
+	if err := l.retireSegments(l.list.segs[i+1:], true, keep); err != nil {
+		return nil, err
 	}
 	if l.cleanedTo.Load() > seg.base {
 		// Lower the cleaner checkpoint, or new records would count as compacted after a restart.
@@ -129,9 +145,23 @@ func (l *Log) truncateAt(offset int64, scrubbed bool) error {
 	}
 	kept := slices.Clip(slices.Clone(l.list.segs[:i]))
 	if err := l.replaceTail(kept, seg, st, first, copied); err != nil {
-		return err
+		return nil, err
 	}
-	return l.afterTruncation(producers)
+	return keep, l.afterTruncation(producers)
+}
+
+// discardTail starts keeping the records from offset on, which is at byte pos of segment i, and copies those of that
+// segment. The caller holds mu.
+func (l *Log) discardTail(i int, pos, offset int64, reason string) (*discarding, error) {
+	bytes := -pos
+	for k := i; k < len(l.list.segs); k++ {
+		bytes += l.stateOf(k).size
+	}
+	keep, err := l.startDiscarding(offset, l.leo, bytes, reason)
+	if err != nil {
+		return nil, err
+	}
+	return keep, keep.copyTail(l.list.segs[i], pos, l.stateOf(i).size)
 }
 
 // ErrNeedsRepair means that a truncation must replay a damaged batch to rebuild the producer state. The error also
@@ -308,7 +338,7 @@ func (l *Log) installTail(kept []*segment, tail *segment, st segmentState, first
 }
 
 // copyFile copies the first size bytes of f to a new file at path, durably.
-func copyFile(fsys vfs.FS, f vfs.File, size int64, path string) error {
+func copyFile(fsys vfs.FS, f io.ReaderAt, size int64, path string) error {
 	out, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return err
@@ -370,7 +400,8 @@ func (l *Log) savePositionsDue() error {
 }
 
 // TruncateFullyAndStartAt deletes all data and restarts the log at offset, which may exceed the log end offset. On a
-// full disk it may remove nothing and return an error for which IsFull is true.
+// full disk it may remove nothing and return an error for which IsFull is true. If offset is below the high watermark,
+// the records are kept for the grace period.
 func (l *Log) TruncateFullyAndStartAt(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -380,27 +411,37 @@ func (l *Log) TruncateFullyAndStartAt(offset int64, reason string) error {
 	if offset < 0 {
 		return fmt.Errorf("cannot start %s at offset %d", l.o.Dir, offset)
 	}
-	return l.startAt(offset, reason)
+	return l.startAt(offset, reason, l.disposalFrom(offset))
 }
 
-func (l *Log) startAt(offset int64, reason string) error {
+func (l *Log) startAt(offset int64, reason string, disposal Disposal) error {
+	return l.restart(Remote{Start: offset, End: offset}, producer.Table{}, reason, disposal)
+}
+
+// restart replaces the log with an empty one that continues r, which may be empty too. The caller holds mu.
+func (l *Log) restart(r Remote, producers producer.Table, reason string, disposal Disposal) error {
 	from, bytes := l.leo, l.sealedSize+l.active.size
-	if err := l.dropAll(Remote{Start: offset, End: offset}, producer.Table{}); err != nil {
+	err := l.lowerRecoveryPoint(0) // a crash can leave any prefix of the log, or no segment
+	var keep *discarding
+	if err == nil && disposal == Discard {
+		keep, err = l.startDiscarding(l.localStart(), l.leo, bytes, reason)
+	}
+	if err == nil {
+		err = l.dropAll(r, producers, keep)
+	}
+	if err != nil {
 		return l.offlineUnlessTyped("truncate", err)
 	}
-	l.event(Event{Kind: EventStartedAt, From: from, To: offset, Bytes: bytes, Cause: reason})
+	l.event(Event{Kind: EventStartedAt, From: from, To: r.End, Bytes: bytes, Cause: keep.explain(reason)})
 	return nil
 }
 
-// dropAll replaces the log with an empty one that continues r, which may be empty too.
-func (l *Log) dropAll(r Remote, producers producer.Table) error {
+// dropAll performs restart, once the recovery point is lowered.
+func (l *Log) dropAll(r Remote, producers producer.Table, keep *discarding) error {
 	offset := r.End
-	if err := l.lowerRecoveryPoint(0); err != nil { // a crash can leave any prefix of the log, or no segment
-		return err
-	}
 	l.truncations++
 	l.cleanedTo.Store(-1)
-	if err := l.retireSegments(l.list.segs, true); err != nil {
+	if err := l.retireSegments(l.list.segs, true, keep); err != nil {
 		return err
 	}
 	if err := l.removeSnapshotsAbove(-1); err != nil {

@@ -56,8 +56,14 @@ func VerifyPartition(fsys vfs.FS, dir string) (Report, error) {
 		return Report{}, err
 	}
 	v := &verifier{fs: fsys, dir: dir, nextOffset: -1, firstSeen: -1, lastEpoch: record.NoLeaderEpoch}
-	if err := v.readLogStart(); err != nil {
+	closed, err := readClosedLog(fsys, dir)
+	if err != nil {
 		return Report{}, err
+	}
+	v.logStart, v.compacted = max(closed.logStart, 0), everCompacted(names, closed.cleanedTo)
+	v.missing = closed.missingFiles(names)
+	for _, base := range v.missing {
+		v.found(logName(base), base, "the segment file is missing")
 	}
 	for _, n := range names {
 		if at := snapshotOffset(n); at >= 0 {
@@ -95,6 +101,9 @@ type verifier struct {
 	batches    int
 	// gaps is set if offsets are missing, as after compaction.
 	gaps      bool
+	compacted bool           // see everCompacted
+	missing   []int64        // see missingFiles
+	previous  sealedExtent   // the last segment that was read to its end; its next is not known yet
 	producers producer.Table // derived from the batches
 	snapshots []int64        // offsets of the snapshots still to check
 }
@@ -105,25 +114,6 @@ func (v *verifier) report() Report {
 		r.Start = v.start
 	}
 	return r
-}
-
-// readLogStart reads the log start offset from the parent directory's checkpoint.
-func (v *verifier) readLogStart() error {
-	tp, ok := ParsePartitionDir(filepath.Base(v.dir))
-	if !ok {
-		return nil
-	}
-	data, err := vfs.ReadFile(v.fs, filepath.Join(filepath.Dir(v.dir), LogStartCheckpoint))
-	if isNotExist(err) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	if starts, err := parseCheckpoint(data); err == nil {
-		v.logStart = starts[tp]
-	}
-	return nil
 }
 
 func (v *verifier) found(file string, offset int64, format string, args ...any) {
@@ -144,6 +134,7 @@ func (v *verifier) segment(base int64) error {
 	if base < v.nextOffset {
 		v.found(name, base, "segment begins below the end offset %d of the previous segment", v.nextOffset)
 	}
+	v.checkGap(base)
 	v.gaps = v.gaps || v.batches > 0 && base > v.nextOffset
 	v.nextOffset = max(v.nextOffset, base)
 	size := int64(0)
@@ -169,8 +160,10 @@ func (v *verifier) segment(base int64) error {
 		size = pos + int64(len(b))
 		return nil
 	})
+	v.previous = sealedExtent{base: base, size: size, end: v.nextOffset}
 	var ce *CorruptError
 	if errors.As(err, &ce) {
+		v.previous.end = math.MaxInt64 // unknown, and the segment is reported already
 		v.found(name, v.nextOffset, "at position %d: %v", ce.Offset, ce.Err)
 	} else if err != nil {
 		return err
@@ -179,6 +172,16 @@ func (v *verifier) segment(base int64) error {
 		return err
 	}
 	return v.transactions(base, markers, aborted)
+}
+
+// checkGap reports the offsets that are lost between the previous segment and the one at next.
+func (v *verifier) checkGap(next int64) {
+	gap := v.previous
+	gap.next = next
+	reported := slices.Contains(v.missing, gap.end)
+	if v.segments > 1 && !reported && gap.lacksBatches(v.fs, v.dir, v.logStart, v.compacted) {
+		v.found(logName(gap.base), gap.end, "%s", missingRange(gap.end, next, gap.size).cause)
+	}
 }
 
 // batch checks a batch's offsets, leader epoch and records.

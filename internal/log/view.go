@@ -43,7 +43,10 @@ type View struct {
 	remote     bool
 	presumed   bool
 	unverified bool
-	refs       atomic.Int64
+	// removalSaved and truncations are the fields of Log.
+	removalSaved bool
+	truncations  int
+	refs         atomic.Int64
 }
 
 // acquire adds a reference. It returns false if the view was replaced and fully released, and the caller must reload.
@@ -163,8 +166,10 @@ type segmentState struct {
 	offsets      index.Offsets
 	times        index.Times
 	txns         []index.TxnEntry
-	// partial is set if a damaged header stopped the rebuild of the indexes, so that maxTimestamp may be too low.
+	// partial is set if damage hides some of the batches, so that maxTimestamp may be too low.
 	partial bool
+	// incomplete is set if the batches between the end of the file and the next segment are lost.
+	incomplete bool
 }
 
 // segment is one .log file. It is closed when neither the log nor a view refers to it.

@@ -3,6 +3,7 @@ package metadata
 import (
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Tiered reports whether a topic has remote.storage.enable=true (KIP-405). Kafka stores the value as it was written,
@@ -14,6 +15,12 @@ func (i *Image) Tiered(topic string) bool {
 
 // IncarnationSetting is the cluster-wide setting that counts the restores from the remote tier.
 const IncarnationSetting = "remote.log.storage.incarnation"
+
+// RetentionPauseSetting is the cluster-wide setting that suspends retention and compaction until a time in Unix ms.
+const RetentionPauseSetting = "log.retention.paused.until.ms"
+
+// RetentionPause is how long they are suspended after a restore or a quorum recovery, unless an operator ends it.
+const RetentionPause = 24 * time.Hour
 
 // FirstProducerID returns the lowest producer ID that the cluster may allocate. Each incarnation has its own range of
 // 2^40 IDs, so a restored cluster repeats none, even if it was issued just before the loss and is recorded nowhere.

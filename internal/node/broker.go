@@ -101,6 +101,7 @@ func (n *Node) startBroker() error {
 			return broker.CleanerConfig(image, n.config, n.id)
 		},
 		Scrub: func(image *metadata.Image) replica.ScrubOptions { return broker.ScrubConfig(image, n.config, n.id) },
+		Grace: func(image *metadata.Image) log.Grace { return broker.Grace(image, n.config, n.id) },
 		Peer:  func(id int32) replica.Peer { return n.broker.Peer(id, n.followOptions()) },
 
 		ReplicaLagMax: n.config.Duration("replica.lag.time.max.ms"), FetchMaxBytes: n.config.Int("fetch.max.bytes"),

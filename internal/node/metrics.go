@@ -277,7 +277,9 @@ var (
 	metricScrubBytes = nodeMetrics.Counter("stele_scrub_bytes_total", "Segment bytes read to check for damage.", "")
 	metricScrubPass  = nodeMetrics.Gauge("stele_scrub_last_pass_timestamp_seconds",
 		"Unix time at which the scrub last completed a pass over all replicas; 0 if it never has.", "")
-	metricDamaged     = nodeMetrics.Gauge("stele_log_damaged_segments", "Damaged segments that await repair.", "")
+	metricDamaged   = nodeMetrics.Gauge("stele_log_damaged_segments", "Damaged segments that await repair.", "")
+	metricDiscarded = nodeMetrics.Gauge("stele_log_discarded_bytes",
+		"Size of the discarded records that the log directories keep for log.discarded.retention.ms.", "")
 	metricRepaired    = nodeMetrics.Counter("stele_log_repaired_segments_total", "Damaged segments repaired.", "")
 	metricTopicsShown = nodeMetrics.Gauge("stele_topics_shown",
 		"Topics with per-topic series, at most metrics.max.topics.", "")
@@ -465,6 +467,7 @@ func collectScrub(s telemetry.Sink, st replica.ScrubStats) {
 	s.Value(metricScrubBytes, float64(st.Bytes))
 	s.Value(metricScrubPass, float64(max(st.LastPass.Unix(), 0)))
 	s.Value(metricDamaged, float64(st.Damaged))
+	s.Value(metricDiscarded, float64(st.DiscardedBytes))
 	s.Value(metricRepaired, float64(st.Repaired))
 }
 

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -52,6 +53,7 @@ func (n *Node) openTier() error {
 	if now == nil {
 		now = time.Now
 	}
+	started := now()
 	cacheIn := append(n.dirs.Online(), n.config.LogDirs()...)[0]
 	n.tier = tier.New(tier.Options{
 		Bucket: tier.Bucket{Store: store, ClusterID: n.plan.ClusterID},
@@ -60,8 +62,25 @@ func (n *Node) openTier() error {
 		OrphanInterval: n.config.Duration("remote.log.manager.orphan.check.interval.ms"),
 		Settings:       func(image *metadata.Image) tier.Settings { return broker.TierSettings(image, n.config, n.id) },
 		Active:         n.sessionCurrent, Now: now, Logger: n.logger,
+		Identity: func() tier.Identity { return n.tierIdentity(started) },
 	})
 	return nil
+}
+
+// tierIdentity describes this process to the other writers of the store. The broker has registered.
+func (n *Node) tierIdentity(started time.Time) tier.Identity {
+	host, _ := os.Hostname() // it only helps an operator
+	if endpoints := n.advertised(); len(endpoints) > 0 {
+		host = fmt.Sprintf("%s (%s:%d)", host, endpoints[0].Host, endpoints[0].Port)
+	}
+	id := tier.Identity{Writer: tier.Writer{
+		Broker: n.id, Process: n.broker.IncarnationID(), BrokerEpoch: n.broker.Epoch(), Host: host,
+		Started: started.UnixMilli(),
+	}}
+	if r := n.broker.PreviousRegistration(); r != nil {
+		id.Previous = &tier.Writer{Broker: r.BrokerID, Process: r.IncarnationID, BrokerEpoch: r.BrokerEpoch}
+	}
+	return id
 }
 
 // startSnapshots starts the cluster snapshots if tiered storage is enabled.
@@ -134,6 +153,10 @@ var (
 	metricTierCache   = nodeMetrics.Gauge("stele_tier_cache_bytes", "Size of the cache of remote records.", "")
 	metricTierFailing = nodeMetrics.Gauge("stele_tier_failing_tasks",
 		"Partitions and other tiered storage tasks whose last attempt failed.", "")
+	metricTierConflicts = nodeMetrics.Gauge("stele_tier_conflicts",
+		"Replicas whose records differ from the remote log, plus one if another cluster uses the store.", "")
+	metricTierDamaged = nodeMetrics.Gauge("stele_tier_damaged_ranges",
+		"Ranges of remote offsets that are missing or corrupt, and that this broker cannot repair.", "")
 )
 
 func (n *Node) collectTier(s telemetry.Sink) {
@@ -152,4 +175,6 @@ func (n *Node) collectTier(s telemetry.Sink) {
 	s.Value(metricTierLagSegments, float64(st.LagSegments))
 	s.Value(metricTierCache, float64(st.CacheBytes))
 	s.Value(metricTierFailing, float64(st.Failing))
+	s.Value(metricTierConflicts, float64(st.Conflicts))
+	s.Value(metricTierDamaged, float64(st.Damaged))
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/stelelog/stele/internal/display"
@@ -110,6 +111,7 @@ func New(o Options) (*Plan, error) {
 	}
 	p.plan.NextProducerID = max(p.old.NextProducerID(), p.old.FirstProducerID()) + p.generations*ProducerIDGap
 	p.add(&metadata.ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: p.plan.NextProducerID})
+	p.pauseRetention()
 	p.topics()
 	if p.err != nil {
 		return nil, p.err
@@ -120,6 +122,16 @@ func New(o Options) (*Plan, error) {
 	}
 	p.plan.Metadata.Timestamp, p.plan.Metadata.KRaftVersion = source.Timestamp, source.KRaftVersion
 	return p.plan, nil
+}
+
+// pauseRetention keeps the surviving settings from deleting records until an operator has checked them. A retention.ms
+// that was raised after this copy of the metadata would otherwise apply again as soon as the brokers start.
+func (p *planner) pauseRetention() {
+	latest := slices.MaxFunc(p.Reports, func(a, b Report) int { return a.Time.Compare(b.Time) })
+	until := strconv.FormatInt(latest.Time.Add(metadata.RetentionPause).UnixMilli(), 10)
+	p.add(&metadata.ConfigRecord{
+		ResourceType: metadata.ResourceBroker, Name: metadata.RetentionPauseSetting, Value: &until,
+	})
 }
 
 func (p *planner) add(rec metadata.Record) {

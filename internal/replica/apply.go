@@ -30,6 +30,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
 	m.image.Store(img)
+	m.setGrace(img)
 	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict {
 		return m.classifyLog(img, tp, id)
 	})
@@ -197,7 +198,12 @@ func (m *Manager) drop(p *Partition, err error, cause string, changes *roleChang
 	m.traffic.leave(p.topic)
 	p.stop(err)
 	changes.dropped(p, cause)
-	if err := m.o.Dirs.Delete(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
+	// The records of a reassigned replica are on other brokers. Those of a deleted topic are nowhere else.
+	disposal := log.Delete
+	if errors.Is(err, core.ErrUnknownTopicOrPartition) {
+		disposal = log.Discard
+	}
+	if err := m.o.Dirs.Delete(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, disposal); err != nil {
 		m.o.Logger.Error("failed to delete replica", "topic", p.topic, "partition", p.id, "error", err)
 		_ = p.failedIO(err)
 	}
@@ -482,6 +488,7 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 	}
 	if topics == nil {
 		m.scrubber.configure(img)
+		m.setGrace(img)
 	}
 	if topics == nil && m.cleaner != nil {
 		m.cleaner.SetOptions(m.o.Cleaner(img))
@@ -492,6 +499,15 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 		p.setThrottled(c)
 	})
 }
+
+func (m *Manager) setGrace(img *metadata.Image) {
+	if m.o.Grace != nil {
+		m.o.Dirs.SetGrace(m.o.Grace(img))
+	}
+}
+
+// Discarded returns the records that this broker's disks keep for the grace period, newest first.
+func (m *Manager) Discarded() []log.Discarded { return m.o.Dirs.Discarded() }
 
 // configureLog applies the settings of the log and its remote tier.
 func (p *Partition) configureLog(c TopicConfig) {

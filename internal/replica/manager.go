@@ -40,6 +40,8 @@ type Options struct {
 	Cleaner func(img *metadata.Image) log.CleanerOptions
 	// Scrub returns the background scrub's options for an image. If nil, it is disabled.
 	Scrub func(img *metadata.Image) ScrubOptions
+	// Grace returns how long discarded records are kept. If nil, they are deleted at once.
+	Grace func(img *metadata.Image) log.Grace
 	// Peer returns an endpoint for reading a broker's replicas. If nil, damaged segments are not repaired.
 	Peer func(id int32) Peer
 	// Directories maps directory IDs to the paths in Dirs. A new replica without a known assignment gets a locally

@@ -49,6 +49,7 @@ func (s *scrubber) repair(ctx context.Context) {
 	for sleep(ctx, scrubPoll) {
 		s.m.findLeadersOfDamaged(ctx, reopened)
 		var damaged []scrubPosition
+		var ranges []DamagedRange
 		next := map[*Partition]*repairState{}
 		for _, p := range s.m.partitions() {
 			if p.Err() != nil {
@@ -65,12 +66,18 @@ func (s *scrubber) repair(ctx context.Context) {
 			}
 			for _, d := range p.log().Damaged() {
 				damaged = append(damaged, scrubPosition{p.topic, p.id, d.Base})
+				unrepaired := next[p] != nil && next[p].failures[d.Base] >= repairAttempts
+				ranges = append(ranges, DamagedRange{p.topic, p.id, d.From, d.To, unrepaired})
 			}
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		states, before = next, nil
+		slices.SortFunc(ranges, func(a, b DamagedRange) int {
+			return compareScrubPositions(scrubPosition{a.Topic, a.Partition, a.From}, scrubPosition{b.Topic, b.Partition, b.From})
+		})
+		s.ranges.Store(&ranges)
 		slices.SortFunc(damaged, compareScrubPositions)
 		if !slices.Equal(damaged, s.snapshot().Damaged) {
 			s.update(func(p *scrubProgress) { p.Damaged = damaged })
@@ -123,8 +130,8 @@ func (s *scrubber) repairPartition(ctx context.Context, p *Partition, state *rep
 	return state
 }
 
-// peers returns the partition's other replicas on unfenced brokers. One outside the ISR serves as well as any: its
-// batches are checked against the local leader epochs.
+// peers returns the partition's other replicas on unfenced brokers, and then its remote log. A replica outside the ISR
+// serves as well as any: its batches are checked against the local leader epochs.
 func (p *Partition) peers(ctx context.Context) (peers []log.Peer, closeAll func()) {
 	var opened []Peer
 	for _, id := range p.Role().Replicas {
@@ -149,6 +156,12 @@ func (p *Partition) peers(ctx context.Context) (peers []log.Peer, closeAll func(
 				return a.Records, a.Removal, a.Err
 			},
 		})
+	}
+	if remote := p.tiered(); remote != nil {
+		peers = append(peers, log.Peer{Name: "the remote log", Read: func(offset int64) ([]byte, log.Removal, error) {
+			batches, err := remote.Batches(ctx, offset)
+			return batches, log.Removal{}, err
+		}})
 	}
 	return peers, func() {
 		for _, peer := range opened {

@@ -30,6 +30,8 @@ type ScrubStats struct {
 	LastPass time.Time // end of the last complete pass; zero if none
 	Damaged  int       // segments that await repair
 	Repaired int64     // segments since startup
+	// DiscardedBytes is the size of the records in Manager.Discarded.
+	DiscardedBytes int64
 }
 
 const (
@@ -67,6 +69,7 @@ type scrubber struct {
 	m         *Manager
 	options   atomic.Pointer[ScrubOptions]
 	bytes     atomic.Int64
+	ranges    atomic.Pointer[[]DamagedRange]
 	allowance quota.Bucket // owned by the scrub goroutine
 
 	mu       sync.Mutex
@@ -99,12 +102,33 @@ func (s *scrubber) configure(img *metadata.Image) {
 	s.options.Store(&o)
 }
 
+// DamagedRange is the offsets [From, To) of a local replica, which include all damaged batches of one segment.
+type DamagedRange struct {
+	Topic     string
+	Partition int32
+	From, To  int64
+	// Unrepaired is set if several attempts have found no other copy.
+	Unrepaired bool
+}
+
+// Damaged returns the damage that awaits repair, sorted. The caller must not modify the slice.
+func (m *Manager) Damaged() []DamagedRange {
+	if ranges := m.scrubber.ranges.Load(); ranges != nil {
+		return *ranges
+	}
+	return nil
+}
+
 // ScrubStats returns a snapshot of the statistics.
 func (m *Manager) ScrubStats() ScrubStats {
 	s := &m.scrubber
 	progress := s.snapshot()
-	return ScrubStats{Bytes: s.bytes.Load(), LastPass: progress.Finished, Damaged: len(progress.Damaged),
+	stats := ScrubStats{Bytes: s.bytes.Load(), LastPass: progress.Finished, Damaged: len(progress.Damaged),
 		Repaired: m.events.repaired.Load()}
+	for _, d := range m.Discarded() {
+		stats.DiscardedBytes += d.Bytes
+	}
+	return stats
 }
 
 func (s *scrubber) snapshot() scrubProgress {

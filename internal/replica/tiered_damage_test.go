@@ -127,32 +127,6 @@ func TestLeaderThatFindsALongerRemoteLogLaterContinuesAtItsEnd(t *testing.T) {
 	})
 }
 
-func TestOverwrittenRemoteRecordsStayInTheStore(t *testing.T) {
-	withTiers(t, 1, func(t *testing.T, c *tiers) {
-		c.rollBack(false)
-		segments := c.segmentObjects()
-		c.storeDown()
-		c.elect(1)
-		settle(5 * time.Second)
-		c.write(1, 50)
-		c.setFault(nil)
-		settle(time.Hour + time.Minute)
-		c.expectRecords(1, 0, "0-29:e0 30-49:e2")
-		c.expectObjects(segments)
-		c.expectEvent(1, "the previous manifest is saved as")
-		var saved tier.Manifest
-		for _, key := range c.objects(c.bucket.Key(tp0, "")) {
-			if strings.HasSuffix(key, ".replaced") {
-				_, err := c.bucket.Read(t.Context(), key, &saved)
-				c.must(err)
-			}
-		}
-		if saved.End() != 90 {
-			t.Errorf("the saved manifest ends at %d", saved.End())
-		}
-	})
-}
-
 func TestNewManifestDoesNotCollectEarlierObjects(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.write(1, 50)
@@ -172,16 +146,18 @@ func TestNewManifestDoesNotCollectEarlierObjects(t *testing.T) {
 // A wiped replica waits for a repair, and then continues after the uploaded offsets.
 func TestRepairLetsAnEmptyLeaderContinue(t *testing.T) {
 	for name, test := range map[string]struct {
-		damage   func(*tiers)
-		lostFrom int64
-		readFrom int64
-		want     string
+		damage  func(*tiers)
+		givenUp []tier.Range
+		want    string
 	}{
-		"last object": {func(c *tiers) { c.removeObject(c.manifest().Entries[4].Object) }, 40, 0, "0-39:e0 50-59:e3"},
-		"no manifest": {func(c *tiers) { c.removeObject("manifest") }, 0, 50, "50-59:e3"},
+		"last object": {
+			func(c *tiers) { c.removeObject(c.manifest().Entries[4].Object) }, []tier.Range{{From: 40, To: 50}},
+			"0-39:e0 50-59:e3",
+		},
+		"no manifest": {func(c *tiers) { c.removeObject("manifest") }, nil, "0-49:e0 50-59:e3"},
 		"corrupt manifest": {func(c *tiers) {
 			c.must(c.bucket.Store.Put(c.t.Context(), c.bucket.Key(tp0, "manifest"), tier.BodyOf([]byte("x"))))
-		}, 0, 50, "50-59:e3"},
+		}, nil, "0-49:e0 50-59:e3"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withTiers(t, 1, func(t *testing.T, c *tiers) {
@@ -194,13 +170,11 @@ func TestRepairLetsAnEmptyLeaderContinue(t *testing.T) {
 				settle(time.Minute)
 				c.expectNoLeader()
 				c.expectEvent(1, "stele tier repair t --partition 0")
-				if from, to, err := c.bucket.Repair(t.Context(), tp0, false); from != test.lostFrom || to != 50 {
-					t.Fatalf("the repair gave up [%d, %d): %v", from, to, err)
-				}
+				c.expectRepair(test.givenUp...)
 				settle(5 * time.Second)
 				c.write(1, 60)
 				settle(time.Hour + time.Minute)
-				c.expectRecords(1, test.readFrom, test.want)
+				c.expectRecords(1, 0, test.want)
 				c.expectObjects(segments)
 			})
 		})
@@ -311,4 +285,13 @@ func TestFormerlyCompactedLogHasAllItsEpochs(t *testing.T) {
 			}
 		}
 	})
+}
+
+// expectRepair runs `stele tier repair`, and checks which offsets it gives up.
+func (c *tiers) expectRepair(givenUp ...tier.Range) {
+	c.t.Helper()
+	result, err := c.bucket.Repair(c.t.Context(), tp0, tier.RepairOptions{Progress: func(int64) {}})
+	if err != nil || !slices.Equal(result.GivenUp, givenUp) {
+		c.t.Fatalf("the repair gave up %v, want %v: %v", result.GivenUp, givenUp, err)
+	}
 }

@@ -32,6 +32,8 @@ type tiers struct {
 	bucket tier.Bucket // without faults
 	base   int64
 	epoch  int32
+	// registrations counts the starts of brokers.
+	registrations int64
 
 	mu       sync.Mutex
 	brokers  map[int32]*tierBroker
@@ -80,7 +82,7 @@ func withTiersSerially(t *testing.T, n int32, test func(*testing.T, *tiers)) {
 			config: TopicConfig{MinISR: 1, Log: log.DefaultConfig(), Tier: tier.TopicConfig{Enabled: true}},
 			settings: tier.Settings{
 				CopyRate: math.MaxInt64, FetchRate: math.MaxInt64, CacheBytes: 1 << 30,
-				FetchWait: 500 * time.Millisecond, LookupTimeout: 30 * time.Second,
+				FetchWait: 500 * time.Millisecond, LookupTimeout: 30 * time.Second, LeaderWait: 2 * time.Second,
 			},
 		}
 		c.config.Log.Tiered, c.config.Log.SegmentBytes, c.config.Log.RetentionMs = true, 300, -1
@@ -119,11 +121,15 @@ func (c *tiers) broker(id int32) *tierBroker {
 
 func (c *tiers) start(b *tierBroker) {
 	b.files = b.fs
+	c.registrations++
+	identity := tier.Identity{Writer: tier.Writer{
+		Broker: b.id, Process: topicID(fmt.Sprint("p", c.registrations)), BrokerEpoch: c.registrations, Host: "test",
+	}}
 	b.start(func(o *Options) {
 		b.tier = tier.New(tier.Options{
 			Bucket: tier.Bucket{Store: faultyStore{c, b.id}, ClusterID: "c"}, FS: b.fs, Dir: "/cache",
 			Interval: time.Second, OrphanInterval: time.Hour, Now: time.Now, Logger: o.Logger,
-			Active: func() bool { return !b.fenced.Load() },
+			Active: func() bool { return !b.fenced.Load() }, Identity: func() tier.Identity { return identity },
 			Settings: func(*metadata.Image) tier.Settings {
 				c.mu.Lock()
 				defer c.mu.Unlock()
@@ -131,6 +137,11 @@ func (c *tiers) start(b *tierBroker) {
 			},
 		})
 		o.BrokerID, o.Tier, o.AlterPartition = b.id, b.tier, nil
+		o.Grace = func(*metadata.Image) log.Grace {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return c.settings.Grace
+		}
 		o.Leader = func(id int32) Leader { return tierPeer{c, b, id} }
 		o.TopicConfig = func(*metadata.Image, string) TopicConfig {
 			c.mu.Lock()
@@ -211,6 +222,8 @@ func (c *tiers) configure(change func(*TopicConfig, *tier.Settings)) {
 	c.replay(&metadata.ConfigRecord{
 		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "segment.jitter.ms",
 		Value: new(fmt.Sprint(c.broker(1).offset)),
+	}, &metadata.ConfigRecord{
+		ResourceType: metadata.ResourceBroker, Name: "log.roll.jitter.ms", Value: new(fmt.Sprint(c.broker(1).offset)),
 	})
 }
 
@@ -227,6 +240,24 @@ func (c *tiers) setFault(f func(r storeRequest, do func() error) error) {
 
 func (c *tiers) storeDown() { c.setFault(func(storeRequest, func() error) error { return errStore }) }
 
+// hideObjects is a fault that makes every listing empty.
+func hideObjects(r storeRequest, do func() error) error {
+	if r.op == "list" {
+		return nil
+	}
+	return do()
+}
+
+// useEmptyStore lets the brokers find neither a manifest nor objects, as with a wrong remote.log.storage.url.
+func (c *tiers) useEmptyStore() {
+	c.setFault(func(r storeRequest, do func() error) error {
+		if r.op == "get" && r.name == "manifest" {
+			return tier.ErrNotFound
+		}
+		return hideObjects(r, do)
+	})
+}
+
 // storeDownFor fails the requests of one broker.
 func (c *tiers) storeDownFor(broker int32) {
 	c.setFault(func(r storeRequest, do func() error) error {
@@ -237,12 +268,13 @@ func (c *tiers) storeDownFor(broker int32) {
 	})
 }
 
-// count returns the number of requests since resetCounts that have the operation and a name with the suffix.
+// count returns the number of requests since resetCounts that have the operation and a name with the suffix. The
+// periodic reads of the owner document count only if they are asked for by name.
 func (c *tiers) count(op, suffix string) (n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.requests {
-		if r.op == op && strings.HasSuffix(r.name, suffix) {
+		if r.op == op && strings.HasSuffix(r.name, suffix) && (r.name != "owner" || suffix == "owner") {
 			n++
 		}
 	}

@@ -186,6 +186,7 @@ func TestR09_slow_store(t *testing.T) {
 func TestR10_cancelled_fetch(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.write(1, 10)
+		c.resetCounts()
 		ctx, cancel := context.WithCancel(t.Context())
 		c.setFault(func(r storeRequest, do func() error) error {
 			cancel()
@@ -206,6 +207,7 @@ func TestR10_cancelled_fetch(t *testing.T) {
 func TestR11_read_committed_reads_one_trailer(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.write(1, 3000)
+		c.resetCounts()
 		if got := c.aborted(1, 0); got != "[] 3000" || c.count("getTrailer", "") != 1 || c.count("list", "") > 1 {
 			t.Errorf("got %s after %d trailers", got, c.count("getTrailer", ""))
 		}

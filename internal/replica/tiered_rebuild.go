@@ -50,7 +50,7 @@ func (p *Partition) remoteState(
 	case from.Epoch == core.NoEpoch || earliest.Epoch == core.NoEpoch && !knowsAllEpochs(ctx, source, q):
 		return nil, errEpochUnknown
 	}
-	state, err := remote.StateFrom(ctx, from.Offset)
+	state, err := remote.StateFrom(ctx, earliest.Offset, from.Offset)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func knowsAllEpochs(ctx context.Context, source Leader, q FollowQuery) bool {
 
 // startAfter replaces the content of l with the remote records of state.
 func startAfter(l *log.Log, state *tier.State) error {
-	return l.StartAfterRemote(state.Remote, state.Producers, "the earlier records are in the remote tier")
+	return l.StartAfterRemote(state.Remote, state.Producers, "the earlier records are in the remote tier", state.Replaced)
 }
 
 // maySkipUploaded reports whether a follower should start after the uploaded records (KIP-1023). An ISR member must

@@ -280,6 +280,7 @@ func TestStaleManifestIsNotTrusted(t *testing.T) {
 }
 
 // A replica that had deleted records which an unclean leader then removed remotely leaves a gap, and keeps the rest.
+// There is no grace period here, so only the object that the unclean leader cut is left to fill it.
 func TestSecondUncleanElectionLeavesAGap(t *testing.T) {
 	withTiers(t, 3, func(t *testing.T, c *tiers) {
 		c.broker(3).paused.Store(true)
@@ -293,7 +294,7 @@ func TestSecondUncleanElectionLeavesAGap(t *testing.T) {
 		c.catchUp(3)
 		for _, id := range []int32{1, 3} {
 			c.expectLog(id, 0, 60, 70)
-			c.expectRecords(id, 0, "0-29:e0 60-69:e0")
+			c.expectRecords(id, 0, "0-39:e0 60-69:e0")
 		}
 	})
 }
@@ -444,8 +445,10 @@ func TestOutdatedCopyOfTheStoreLosesNothing(t *testing.T) {
 			previous, _, err := c.bucket.Store.Get(t.Context(), key)
 			c.must(err)
 			c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(next)))
+			c.setFault(hideObjects)
 			c.elect(1)
 			settle(2 * time.Hour)
+			c.setFault(nil)
 			return previous
 		}
 		c.write(1, 10)
@@ -469,14 +472,7 @@ func TestEmptyLeaderWithTheWrongStoreLosesNothing(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.write(1, 50)
 		c.restart(1, wipe)
-		c.setFault(func(r storeRequest, do func() error) error {
-			if r.op == "get" && r.name == "manifest" {
-				return tier.ErrNotFound
-			} else if r.op == "list" {
-				return nil
-			}
-			return do()
-		})
+		c.useEmptyStore()
 		c.elect(1)
 		settle(5 * time.Second)
 		c.write(1, 10)

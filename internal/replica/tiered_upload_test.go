@@ -57,8 +57,7 @@ func TestR02_unreadable_manifest_changes_nothing(t *testing.T) {
 					return do()
 				})
 			},
-			"corrupt": func() { c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(good[1:]))) },
-			"missing": func() { c.must(c.bucket.Store.Delete(t.Context(), []string{key})) },
+			"in an empty store": c.useEmptyStore,
 		} {
 			breakStore()
 			c.resetCounts()
@@ -80,7 +79,7 @@ func TestR02_unreadable_manifest_changes_nothing(t *testing.T) {
 		c.expectEvent(1, "are only in the remote tier, but c/")
 		c.elect(1)
 		settle(time.Minute)
-		c.expectLog(1, 0, 90, 90)
+		c.expectLog(1, 0, 70, 70)
 	})
 }
 
@@ -184,7 +183,7 @@ func TestR08_hanging_upload_is_retried(t *testing.T) {
 		b.tier.Apply(b.img, nil)
 		b.mustProduce("other", 10)
 		settle(5 * time.Second)
-		if s := b.tier.Stats(); s.LagSegments != 2 || s.LagBytes != 2*segmentSize || s.RemoteBytes == 0 {
+		if s := b.tier.Stats(); s.LagSegments != 3 || s.LagBytes != 3*segmentSize || s.RemoteBytes == 0 {
 			t.Errorf("%+v", s)
 		}
 		settle(30 * time.Second)
@@ -266,7 +265,7 @@ func TestR19_topic_deletion(t *testing.T) {
 		c.write(2, 20)
 		settle(time.Minute)
 		topics, err := c.bucket.Topics(t.Context())
-		if left := c.objects("c/"); err != nil || len(left) != 4 || len(topics) != 1 || topics[0].ID != successor {
+		if left := c.objects("c/"); err != nil || len(left) != 5 || len(topics) != 1 || topics[0].ID != successor {
 			t.Errorf("%d objects are left; topics %+v, %v", len(left), topics, err)
 		}
 		c.expectRecords(2, 0, "0-19:e0")
@@ -296,7 +295,7 @@ func TestOnlyTheCurrentClusterDeletesTopics(t *testing.T) {
 		c.replay(&metadata.RemoveTopicRecord{TopicID: tp0.TopicID})
 		settle(3 * time.Hour)
 		c.expectRemote(0, 30)
-		c.expectEvent(1, "it was restored to incarnation 1")
+		c.expectEvent(1, "taken over by a cluster of incarnation 1")
 	})
 }
 
@@ -421,8 +420,11 @@ func TestRequestBudget(t *testing.T) {
 		expect("three segments", "put=3 putIf=3 ")
 		c.elect(1)
 		settle(time.Minute)
-		expect("leader change", "putIf=1 get=1 ")
+		expect("leader change", "putIf=1 get=1 getTrailer=1 ")
 		settle(50 * time.Minute)
+		if n := c.count("get", "owner"); n > 50*60 {
+			t.Errorf("the owner document was read %d times, want at most once per interval", n)
+		}
 		expect("idle", "")
 		c.broker(2).paused.Store(true)
 		c.configure(func(t *TopicConfig, _ *tier.Settings) { t.Tier.LocalRetentionBytes = segmentSize })
@@ -483,21 +485,23 @@ func TestDisablingDuringARoundKeepsTheLocalLog(t *testing.T) {
 }
 
 // During an outage, replicas still free the disk space of segments that they know to be uploaded.
-func TestLocalRetentionContinuesDuringAnOutage(t *testing.T) {
+func TestLocalRetentionWaitsDuringAnOutage(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
 		c.keepLocal(-1)
 		c.write(1, 50)
 		c.keepLocal(4)
 		settle(time.Second) // the follower reads the manifest for its first segment
 		c.storeDown()
-		c.write(1, 60)
 		c.write(1, 100)
-		c.expectLog(1, 0, 40, 100)
-		c.expectLog(2, 0, 40, 100)
+		c.expectLog(1, 0, 10, 100)
+		c.expectLog(2, 0, 10, 100)
+		c.setFault(nil)
+		settle(5 * time.Second)
+		c.expectLog(1, 0, 60, 100)
+		c.expectLog(2, 0, 60, 100)
 	})
 }
 
-// A system call on a hung mount ignores cancellation.
 func TestHungStoreDoesNotBlockShutdown(t *testing.T) {
 	withTiers(t, 1, func(t *testing.T, c *tiers) {
 		c.write(1, 10)

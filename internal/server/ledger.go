@@ -49,7 +49,8 @@ func permitsEvent(r *network.Request, e *ledger.Event) bool {
 	switch {
 	case e.Topic == "" && e.Group == "", e.Kind == ledger.Denied: // these can name other resources, or ACLs
 		return false
-	case e.Reason == ledger.RemoteStoreFailed, e.Reason == ledger.RemoteObjectDamaged: // see describeTier
+	case e.Reason == ledger.RemoteStoreFailed, e.Reason == ledger.RemoteObjectDamaged,
+		e.Reason == ledger.RemoteLogRepaired: // see describeTier
 		return false
 	case e.Kind == ledger.Disk: // the cause can have a path, which DescribeLogDirs does not reveal to this client
 		return false

@@ -3,10 +3,14 @@ package server
 import (
 	"encoding/json"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -25,12 +29,50 @@ func (a *brokerAPI) nodeStatus(r *network.Request) []byte {
 			return !permitsTopic(r, security.Describe, tp.Topic)
 		})
 		status.DamagedSegments = int(a.Replicas.ScrubStats().Damaged)
+		a.addDamageAndDiscarded(r, &status)
 		if a.Status != nil {
 			a.Status(&status)
 		}
 	}
 	encoded, _ := json.Marshal(status) // cannot fail
 	return encoded
+}
+
+// addDamageAndDiscarded lists the records that are damaged or discarded, in the topics that the client may describe.
+func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *wire.NodeStatus) {
+	for _, d := range a.Replicas.Damaged() {
+		if len(status.Damaged) < wire.MaxListed && permitsTopic(r, security.Describe, d.Topic) {
+			status.Damaged = append(status.Damaged, wire.DamagedRange(d))
+		}
+	}
+	paused := broker.Settings(a.image(), a.Config, a.ID).Long(metadata.RetentionPauseSetting)
+	if paused > time.Now().UnixMilli() {
+		status.RetentionPausedUntil = paused
+	}
+	grace := broker.Grace(a.image(), a.Config, a.ID)
+	var losses, requested []wire.Discarded
+	add := func(all []log.Discarded, remote bool) {
+		for _, d := range all {
+			shown := wire.Discarded{
+				Topic: d.Topic, Partition: d.Partition, From: d.From, To: d.To, Bytes: d.Bytes, Time: d.Time,
+				Until: grace.End(d.Time), Cause: d.Cause, Requested: d.Requested, Remote: remote, Location: d.Dir,
+			}
+			switch {
+			case !permitsTopic(r, security.Describe, d.Topic):
+			case d.Requested:
+				requested = append(requested, shown)
+			default:
+				losses = append(losses, shown)
+			}
+		}
+	}
+	if a.Tier != nil {
+		add(a.Tier.Discarded(), true)
+	}
+	add(a.Replicas.Discarded(), false)
+	all := append(losses, requested...)
+	status.Discarded = all[:min(len(all), wire.MaxListed)]
+	status.MoreDiscarded = len(all) - len(status.Discarded)
 }
 
 // maxLagLookups limits the offsets of one ListOffsets request whose timestamps are read from disk.

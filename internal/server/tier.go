@@ -42,10 +42,18 @@ func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, 
 	if b := status.Broker; b != nil {
 		b.Enabled, b.URL, b.Incarnation = true, a.Config.String("remote.log.storage.url"), a.Tier.Settings().Incarnation
 		b.Snapshot, b.Error = a.Tier.Health()
+		b.SecondWriter, b.Fenced = a.Tier.SecondWriter()
 	}
-	for _, p := range a.Tier.Report(func(topic string) bool {
-		return wanted[topic] || len(names) == 0 && permitsTopic(r, security.Describe, topic)
-	}) {
+	selected := func(topic string) bool {
+		return wanted[topic] || (len(names) == 0 && permitsTopic(r, security.Describe, topic))
+	}
+	for _, p := range a.Tier.Problems(selected) {
+		if status.Broker == nil {
+			p.Detail = ""
+		}
+		status.Problems = append(status.Problems, wire.TierProblem(p))
+	}
+	for _, p := range a.Tier.Report(selected) {
 		if p.Error != "" && status.Broker == nil {
 			p.Error = "uploads fail; the details require DESCRIBE on the cluster"
 		}

@@ -30,7 +30,7 @@ const (
 	manifestName  = "manifest"
 	segmentSuffix = ".segment"
 	pageSuffix    = ".page"
-	// replacedSuffix marks a saved copy of a manifest. Only the deletion of its topic removes it.
+	// replacedSuffix marks the saved manifest of a Discarded.
 	replacedSuffix = ".replaced"
 
 	ownerName     = "owner"
@@ -60,14 +60,15 @@ func parseObjectName(name string) (start int64, leaderEpoch int32, ok bool) {
 	return start, leaderEpoch, err == nil
 }
 
-// Read decodes the document at key into v and returns its version.
+// Read decodes the document at key into v and returns its version. It also returns the version of a document that is
+// corrupt, so that Write can replace it.
 func (b Bucket) Read(ctx context.Context, key string, v any) (Version, error) {
 	data, version, err := b.Store.Get(ctx, key)
 	if err == nil {
 		err = Decode(data, v)
 	}
 	if err != nil {
-		return Absent, fmt.Errorf("read %s: %w", key, err)
+		return version, fmt.Errorf("read %s: %w", key, err)
 	}
 	return version, nil
 }
@@ -85,15 +86,15 @@ func (b Bucket) Write(ctx context.Context, key string, v any, expected Version) 
 	return version, nil
 }
 
-// Manifest reads a partition's manifest.
+// Manifest reads a partition's manifest. The version is as in Read.
 func (b Bucket) Manifest(ctx context.Context, p kafka.TopicIDPartition) (*Manifest, Version, error) {
 	m, key := &Manifest{}, b.Key(p, manifestName)
 	version, err := b.Read(ctx, key, m)
 	if err != nil {
-		return nil, Absent, err
+		return nil, version, err
 	}
 	if err := m.check(); err != nil {
-		return nil, Absent, fmt.Errorf("read %s: %w: %w", key, ErrCorrupt, err)
+		return nil, version, fmt.Errorf("read %s: %w: %w", key, ErrCorrupt, err)
 	}
 	return m, version, nil
 }
@@ -129,10 +130,17 @@ func (b Bucket) Entries(ctx context.Context, p kafka.TopicIDPartition, m *Manife
 // Trailer reads the trailer of an entry that is not Lost.
 func (b Bucket) Trailer(ctx context.Context, p kafka.TopicIDPartition, e Entry) (*Trailer, error) {
 	t, key := &Trailer{}, b.Key(p, e.Object)
+	if e.TrailerSize == 0 { // see missingEntry
+		return nil, fmt.Errorf("no object has offsets %d to %d (%w)", e.Start, e.End-1, ErrNotFound)
+	}
 	var data bytes.Buffer
 	err := b.copyRange(ctx, &data, key, e.Size, e.TrailerSize)
 	if err == nil {
 		err = Decode(data.Bytes(), t)
+	}
+	// The entry of an object that was found by listing has no offsets yet.
+	if err == nil && e.End > 0 && (t.Start > e.Start || t.End < e.End) {
+		err = fmt.Errorf("%w: it has offsets %d to %d", ErrCorrupt, t.Start, t.End-1)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the trailer of %s: %w", key, err)
@@ -176,59 +184,6 @@ func (b Bucket) deleteKeys(ctx context.Context, keys []string) error {
 	return nil
 }
 
-// clusterOwner is the document that fences a cluster that was replaced by a restore.
-type clusterOwner struct {
-	Incarnation int64 `json:"incarnation"`
-	// Restored names the steps of the restore that are complete in this incarnation.
-	Restored []string `json:"restored,omitempty"`
-}
-
-func (b Bucket) owner(ctx context.Context) (owner clusterOwner, version Version, err error) {
-	if version, err = b.Read(ctx, b.ClusterKey(ownerName), &owner); errors.Is(err, ErrNotFound) {
-		err = nil
-	}
-	return owner, version, err
-}
-
-// Incarnation returns the incarnation that owns the cluster's objects: 0 until the first restore.
-func (b Bucket) Incarnation(ctx context.Context) (int64, error) {
-	owner, _, err := b.owner(ctx)
-	return owner.Incarnation, err
-}
-
-// RestoredSteps returns the names that were passed to MarkRestored in the current incarnation.
-func (b Bucket) RestoredSteps(ctx context.Context) ([]string, error) {
-	owner, _, err := b.owner(ctx)
-	return owner.Restored, err
-}
-
-// MarkRestored records that a step of the restore is complete. It returns ErrFenced unless incarnation is current.
-func (b Bucket) MarkRestored(ctx context.Context, incarnation int64, step string) error {
-	owner, version, err := b.owner(ctx)
-	if err != nil {
-		return err
-	}
-	if owner.Incarnation != incarnation {
-		return fmt.Errorf("%w: another restore has started incarnation %d", ErrFenced, owner.Incarnation)
-	}
-	owner.Restored = append(owner.Restored, step)
-	_, err = b.Write(ctx, b.ClusterKey(ownerName), owner, version)
-	return err
-}
-
-// RaiseIncarnation starts a new incarnation and returns it. Brokers of earlier ones can no longer delete topics, nor
-// write to a partition once a new leader has claimed it. The new cluster needs the result as the setting
-// remote.log.storage.incarnation.
-func (b Bucket) RaiseIncarnation(ctx context.Context) (int64, error) {
-	owner, version, err := b.owner(ctx)
-	if err != nil {
-		return 0, err
-	}
-	owner = clusterOwner{Incarnation: owner.Incarnation + 1}
-	_, err = b.Write(ctx, b.ClusterKey(ownerName), owner, version)
-	return owner.Incarnation, err
-}
-
 // TopicDefinition describes a tiered topic for a restore. It is stored before the topic's first manifest.
 type TopicDefinition struct {
 	ID                kafka.UUID        `json:"id"`
@@ -241,6 +196,13 @@ type TopicDefinition struct {
 	// Incarnation and MetadataOffset order the versions of a definition.
 	Incarnation    int64 `json:"incarnation"`
 	MetadataOffset int64 `json:"metadataOffset"`
+	// FromSnapshot is set by Bucket.Topics if the stored definition is missing or corrupt.
+	FromSnapshot bool `json:"-"`
+}
+
+// Tiered reports whether the topic has remote.storage.enable=true.
+func (t TopicDefinition) Tiered() bool {
+	return strings.EqualFold(strings.TrimSpace(t.Configs["remote.storage.enable"]), "true")
 }
 
 // Retention holds retention.ms and retention.bytes. A negative value is no limit.
@@ -252,9 +214,15 @@ type Retention struct {
 // deletionMarker is the document that commits the deletion of a topic's objects.
 type deletionMarker struct {
 	Incarnation int64 `json:"incarnation"`
+	// MetadataOffset is that of an image without the topic. Time is when the grace period began, in Unix ms. Earlier
+	// releases wrote neither, nor the name.
+	MetadataOffset int64  `json:"metadataOffset,omitempty"`
+	Time           int64  `json:"time,omitempty"`
+	Name           string `json:"name,omitempty"`
 }
 
-// Topics returns the stored definitions, without topics that are being deleted. Two may have the same name.
+// Topics returns the stored definitions, without topics that are being deleted. Two may have the same name. If the
+// definition of a topic with a manifest is missing or corrupt, the newest cluster snapshot that has the topic stands in.
 func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 	ids, err := b.topicIDs(ctx, topicsPrefix)
 	if err != nil {
@@ -265,18 +233,58 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 		return nil, err
 	}
 	var all []TopicDefinition
+	known, corrupt := map[kafka.UUID]bool{}, map[kafka.UUID]error{}
+	for _, id := range deleted {
+		known[id] = true
+	}
 	for _, id := range ids {
-		if slices.Contains(deleted, id) {
+		if known[id] {
 			continue
 		}
 		var t TopicDefinition
-		if _, err := b.Read(ctx, b.ClusterKey(topicsPrefix+id.String()), &t); err == nil {
-			all = append(all, t)
-		} else if !errors.Is(err, ErrNotFound) {
+		switch _, err := b.Read(ctx, b.ClusterKey(topicsPrefix+id.String()), &t); {
+		case err == nil:
+			all, known[id] = append(all, t), true
+		case errors.Is(err, ErrCorrupt):
+			corrupt[id] = err
+		case !errors.Is(err, ErrNotFound):
 			return nil, err
 		}
 	}
-	return all, nil
+	substitutes, err := b.topicsFromSnapshots(ctx, known)
+	for _, t := range substitutes {
+		delete(corrupt, t.ID)
+	}
+	for _, failure := range corrupt {
+		err = errors.Join(err, failure)
+	}
+	return append(all, substitutes...), err
+}
+
+// topicsFromSnapshots returns the tiered topics in the cluster snapshots that are not known, but have a manifest. The
+// others were deleted.
+func (b Bucket) topicsFromSnapshots(ctx context.Context, known map[kafka.UUID]bool) (found []TopicDefinition, err error) {
+	snapshots, err := b.Snapshots(ctx)
+	if err != nil && !damaged(err) {
+		return nil, err
+	}
+	for _, s := range snapshots {
+		for _, t := range s.Topics {
+			if known[t.ID] || !t.Tiered() {
+				continue
+			}
+			known[t.ID] = true
+			if _, _, err := b.Manifest(ctx, kafka.TopicIDPartition{TopicID: t.ID}); errors.Is(err, ErrNotFound) {
+				continue
+			} else if err != nil && !damaged(err) {
+				return nil, err
+			}
+			// The retention that the topic inherited is unknown, so none is assumed.
+			t.FromSnapshot, t.Incarnation, t.Defaults = true, s.Incarnation, Retention{Ms: -1, Bytes: -1}
+			found = append(found, t)
+		}
+	}
+	return found, nil
 }
 
 // topicIDs lists the topics that have an object under a cluster prefix, sorted.

@@ -154,7 +154,7 @@ func (c *chunkCache) download(
 	if w.err != nil {
 		return nil, c.diskFailed(w.err)
 	}
-	return nil, p.loadFailed(ctx, e, err)
+	return nil, p.loadFailed(ctx, e, offsetRange{chunk.Start, chunk.End}, err)
 }
 
 // chunkWriter writes a chunk to its file and indexes the batches on the way.

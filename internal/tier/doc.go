@@ -1,18 +1,22 @@
 // Package tier keeps the older segments of a partition in an object store (KIP-405). The store is the source of truth:
 // each partition has one [Manifest], which its leader replaces by compare-and-swap. See docs/design/tiered-storage.md.
 //
-// Start with [Manifest] for the state, [Bucket] for the layout, and Partition.lead for the leader's work.
+// Start with [Manifest] for the state, [Bucket] for the layout, and worker.lead for the leader's work. owner.go decides
+// which cluster may write, claim.go what a new leader does, and compare.go whether two copies are the same.
 //
 // # Invariants
 //
 //   - Only records below the last stable offset are uploaded, and a manifest's entries never overlap.
 //   - A manifest's owner never decreases. A leader claims the manifest before it uploads anything.
-//   - Every other partition object is immutable, and its key is never reused. An object that a committed manifest does
-//     not reference is never referenced again.
-//   - A replica relies on the manifest only up to the last offset at which both have the same leader epoch.
+//   - Every other partition object is immutable, and its key is never reused. An object that a committed manifest has
+//     released is never referenced again, unless an operator has overruled the writer that released it.
+//   - A replica reads from the manifest only up to the last offset at which both have the same leader epoch.
+//   - A local record is deleted because it is remote only after the two were compared by content (P13).
+//   - Uploaded records are removed only by retention, DeleteRecords, an unclean election or an operator. In the last two
+//     cases their objects are kept for the grace period.
 //   - A missing or unreadable manifest never causes a deletion, local or remote.
 //
 // # Locks
 //
-// Manager.mu, Partition.mu and cache.mu are leaf locks, never held during a request to the store.
+// Manager.mu, Partition.mu, admission.mu and cache.mu are leaf locks, never held during a request to the store.
 package tier

@@ -39,7 +39,10 @@ func Decode(data []byte, v any) error {
 	if err := json.Unmarshal(data, &e); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	if e.Version != formatVersion {
+	if e.Version < formatVersion {
+		return fmt.Errorf("%w: it has no format version", ErrCorrupt)
+	}
+	if e.Version > formatVersion {
 		return fmt.Errorf("format version %d is not supported; upgrade Stele", e.Version)
 	}
 	if sum := crc32.Checksum(e.Body, castagnoli); sum != e.CRC32C {

@@ -3,12 +3,7 @@ package tier
 import (
 	"errors"
 	"fmt"
-	"math"
-	"slices"
-	"strings"
-	"time"
 
-	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/saturate"
 )
@@ -27,61 +22,34 @@ func (w *worker) lead() error {
 			return err
 		}
 	}
-	var uploaded *log.Sealed
-	for {
-		// Neither failed retention nor a store that denies deletions may stop uploads.
-		retentionErr := w.expire()
-		if w.owned == nil {
-			return retentionErr
+	// None of these may stop uploads by failing, as it does if an object is damaged or the store denies deletions. Each
+	// is left out for the rest of the round once it has failed.
+	steps := [...]func() error{w.expire, w.offloadOrMend, w.collectGarbage}
+	var failures [len(steps)]error
+	damageErr := w.recheckDamage()
+	for uploaded := (*log.Sealed)(nil); w.owned != nil; {
+		for i, step := range steps {
+			if failures[i] == nil && w.owned != nil {
+				failures[i] = step()
+			}
 		}
-		if _, err := w.offload(w.owned.remote()); err != nil {
-			return err
-		}
-		garbageErr := w.collectGarbage()
 		if w.owned == nil {
-			return garbageErr
+			break // a write of the manifest has failed
 		}
 		var err error
 		if uploaded, err = w.upload(uploaded); err != nil || uploaded == nil {
-			return errors.Join(err, retentionErr, garbageErr)
+			return errors.Join(err, damageErr, errors.Join(failures[:]...), w.checkAfter(failures[1]))
 		}
 	}
+	return errors.Join(damageErr, errors.Join(failures[:]...))
 }
 
-// acquire reads the manifest and returns a copy that names this leader as the owner. A missing manifest yields
-// ErrNotFound.
-func (w *worker) acquire() (*Manifest, error) {
-	m, version, err := w.m.readManifest(w.ctx, w.id)
-	if w.version = version; err != nil {
-		return nil, err
+// checkAfter looks for an operator's decision if local retention has found a conflict.
+func (w *worker) checkAfter(offloadErr error) error {
+	if _, conflict := errors.AsType[*ConflictError](offloadErr); conflict && w.owned != nil {
+		return w.checkStillOwned()
 	}
-	if m.Owner.Compare(w.owner()) > 0 {
-		return nil, fmt.Errorf("%w: leader epoch %d of incarnation %d; this leader has epoch %d of incarnation %d",
-			ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
-	}
-	if err := w.checkNotBypassed(m); err != nil {
-		return nil, err
-	}
-	m = m.next()
-	m.Owner = w.owner()
-	return m, nil
-}
-
-// checkNotBypassed fails if a leader started this log at offset 0 without claiming m. An empty leader does that only
-// if it looked in another store, and a claim would then delete the whole remote log. Once retention or DeleteRecords has
-// removed the start of that log, the check no longer applies: the remote records are older than the removed ones.
-func (w *worker) checkNotBypassed(m *Manifest) error {
-	h, err := w.history()
-	if err != nil {
-		return err
-	}
-	first, ok := h.epochs.Earliest()
-	if !w.enabled || !ok || first.StartOffset > 0 || first.Epoch <= m.Owner.LeaderEpoch || m.End() == m.LogStart {
-		return nil
-	}
-	return fmt.Errorf("%s has offsets %d to %d, but the leader of epoch %d did not find it and restarted the log at 0; "+
-		"to keep the remote records, stop the brokers with a replica and remove the partition's directories; to keep "+
-		"the local ones, delete that object", w.m.bucket.Key(w.id, manifestName), m.LogStart, m.End()-1, first.Epoch)
+	return nil
 }
 
 func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role.LeaderEpoch} }
@@ -118,146 +86,6 @@ func (w *worker) commit(next *Manifest) error {
 	return nil
 }
 
-// claim fences earlier leaders and makes the manifest agree with this leader's log.
-func (w *worker) claim() error {
-	next, err := w.acquire()
-	if errors.Is(err, ErrNotFound) {
-		return w.create()
-	} else if err != nil {
-		return err
-	}
-	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(next.remote()) }); err != nil {
-		return err
-	}
-	if err := w.dropPresumed(next.MaxEnd); err != nil {
-		return err
-	}
-	c, v, err := w.view()
-	if err != nil {
-		return err
-	}
-	defer v.Release()
-	if historyOf(v).behind(next) {
-		w.replica.Suspend(w.role)
-		return ErrRoleChanged
-	}
-	// Reconciling with an old copy would give up records that the right store still has.
-	if from := max(next.MaxEnd, v.LogStartOffset); from < v.LocalLogStartOffset {
-		return fmt.Errorf("offsets %d to %d are only in the remote tier, but %s is an outdated copy that never had "+
-			"them; check remote.log.storage.url, or give up all offsets below %d with DeleteRecords", from,
-			v.LocalLogStartOffset-1, w.m.bucket.Key(w.id, manifestName), v.LocalLogStartOffset)
-	}
-	before := next.next()
-	removed, lost, err := next.reconcile(historyOf(v), w.deletionDue(c), w.readPage)
-	if err != nil {
-		return err
-	}
-	cause := "the new leader's history differs"
-	if !removed.empty() && !w.unclean {
-		// No unclean election is known to have given up these records, and the store may have their only copy.
-		name, err := w.put(removed.from, replacedSuffix, BodyOf(Encode(before)))
-		if err != nil {
-			return err
-		}
-		next.Pending, next.KeepBelowEpoch = before.Pending, w.role.LeaderEpoch
-		cause += "; the objects are kept, and the previous manifest is saved as " + w.m.bucket.Key(w.id, name)
-	}
-	if n := len(next.Entries); n > 0 && next.Entries[n-1].Partial && !(removed.empty() && lost.empty()) {
-		if next.Producers, err = v.ProducersAt(next.End(), nil); err != nil {
-			return err
-		}
-	}
-	if err := w.commit(next); err != nil {
-		return err
-	}
-	if !removed.empty() {
-		w.record(ledger.RemoteLogTruncated, removed, cause)
-	}
-	if !lost.empty() {
-		w.record(ledger.RemoteRecordsLost, lost, "the leader had deleted its copy, and the remote log lacks them")
-	}
-	if next.LogStart <= v.LogStartOffset {
-		return nil
-	}
-	err = w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("no earlier remote records") })
-	if err != nil {
-		w.owned = nil
-	}
-	return err
-}
-
-// dropPresumed starts the log at its first segment if it only presumed earlier remote records, and the remote log, which
-// never went beyond maxEnd, cannot have them.
-func (w *worker) dropPresumed(maxEnd int64) error {
-	return w.replica.Update(w.role, func(l *log.Log) error {
-		v := l.View()
-		defer v.Release()
-		if !v.PresumesRemote() || maxEnd >= v.LocalLogStartOffset {
-			return nil
-		}
-		return l.DropRemote("no earlier remote records")
-	})
-}
-
-// create writes the first manifest.
-func (w *worker) create() error {
-	if err := w.dropPresumed(0); err != nil {
-		return err
-	}
-	h, err := w.history()
-	if err != nil {
-		return err
-	}
-	if h.logStart < h.localStart {
-		return fmt.Errorf("offsets %d to %d are only in the remote tier, but %s is missing (%w); check "+
-			"remote.log.storage.url, or give them up with DeleteRecords at offset %d",
-			h.logStart, h.localStart-1, w.m.bucket.Key(w.id, manifestName), ErrNotFound, h.localStart)
-	}
-	return w.commit(&Manifest{
-		Owner: w.owner(), Sequence: 1, LogStart: h.logStart, MaxProducerID: -1, Collected: w.m.o.Now().UnixMilli(),
-		KeepBelowEpoch: w.role.LeaderEpoch,
-	})
-}
-
-// disable deletes the remote log of a topic that is no longer tiered (KIP-950). The manifest stays, as a fence.
-func (w *worker) disable() error {
-	if w.role.Duty == Elected {
-		w.replica.Lead(w.role)
-		return nil
-	}
-	if !w.m.o.Active() {
-		return errInactive // the setting may be out of date
-	}
-	w.forgetManifest()
-	err := w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("remote storage was disabled") })
-	if err != nil || w.role.Duty != Leading {
-		return err
-	}
-	if w.owned != nil {
-		return w.collectGarbage()
-	}
-	next, err := w.acquire()
-	if errors.Is(err, ErrNotFound) {
-		w.owned = &Manifest{Collected: math.MaxInt64} // nothing to delete, now or later
-		return nil
-	} else if err != nil {
-		return err
-	}
-	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
-		return err
-	}
-	c, v, err := w.view()
-	if err != nil {
-		return err
-	}
-	next.clear(v.LogStartOffset, w.deletionDue(c))
-	if next.KeepBelowEpoch > 0 {
-		next.KeepBelowEpoch, next.Collected = 0, 0
-	}
-	v.Release()
-	return w.commit(next)
-}
-
 // deletionDue returns when an object that is released now may be deleted.
 func (w *worker) deletionDue(c log.Config) int64 {
 	return w.m.o.Now().Add(saturate.Millis(c.FileDeleteDelayMs)).UnixMilli()
@@ -289,7 +117,7 @@ func (w *worker) expire() error {
 	next := w.owned.next()
 	next.expire(start, w.deletionDue(c), w.readPage)
 	var pageErr error
-	if c.Cleanup.Deletes() {
+	if c.Cleanup.Deletes() && !c.Paused(w.m.o.Now()) {
 		now := w.m.o.Now().UnixMilli()
 		var tail []Entry
 		size := segments[len(segments)-1].Size
@@ -337,6 +165,21 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 		return nil, w.localError(err)
 	}
 	defer sealed.Release()
+	object, err := w.uploadSealed(sealed)
+	if err != nil {
+		return nil, err
+	}
+	next := w.owned.next()
+	next.add(object.entry, sealed.Epochs)
+	next.MaxProducerID = max(next.MaxProducerID, object.maxProducerID)
+	if err := next.paginate(w.put); err != nil {
+		return nil, err
+	}
+	return sealed, w.commit(next)
+}
+
+// uploadSealed validates a segment and stores it as an object. The result has a complete entry.
+func (w *worker) uploadSealed(sealed *log.Sealed) (*segmentObject, error) {
 	for !w.m.copyQuota.take(sealed.Batches.Size(), w.m.Settings().CopyRate) {
 		if err := sleep(w.ctx, PollInterval); err != nil {
 			return nil, err
@@ -346,25 +189,19 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 	if err != nil {
 		return nil, w.localError(err)
 	}
-	entry := object.entry
-	if entry.Object, err = w.put(entry.Start, segmentSuffix, object.body); err != nil {
+	e := &object.entry
+	if e.Object, err = w.put(e.Start, segmentSuffix, object.body); err != nil {
 		return nil, err
 	}
-	entry.Uploaded = w.m.o.Now().UnixMilli()
-	next := w.owned.next()
-	next.add(entry, sealed.Epochs)
-	next.MaxProducerID = max(next.MaxProducerID, object.maxProducerID)
-	if len(next.Entries) > maxEntries {
-		name, err := w.put(next.Entries[0].Start, pageSuffix, BodyOf(Encode(next.Entries[:pageEntries])))
-		if err != nil {
-			return nil, err
-		}
-		next.page(pageEntries, name)
+	key := w.m.bucket.Key(w.id, e.Object)
+	if e.Version, err = storedVersion(w.ctx, w.m.bucket.Store, key); err != nil {
+		return nil, fmt.Errorf("read %s after its upload: %w", key, err)
 	}
-	return sealed, w.commit(next)
+	e.Uploaded = w.m.o.Now().UnixMilli()
+	return object, nil
 }
 
-// localError passes an error of the local log to the replica, which takes a corrupt log offline.
+// localError passes an error of the local log to the replica, which has a corrupt segment checked and repaired.
 func (w *worker) localError(err error) error {
 	if err == nil {
 		return nil
@@ -406,85 +243,12 @@ func (w *worker) put(start int64, suffix string, body Body) (name string, err er
 	return name, nil
 }
 
-// collectGarbage deletes the released objects that are due, and looks for orphans when that is due.
+// collectGarbage deletes the released objects that are due, and audits the partition's objects when that is due.
 func (w *worker) collectGarbage() error {
-	now := w.m.o.Now().UnixMilli()
-	due := func(d Deletion) bool { return d.Due <= now }
-	var keys []string
-	for _, d := range w.owned.Pending {
-		if due(d) {
-			keys = append(keys, w.m.bucket.Key(w.id, d.Object))
-		}
+	// A store that denies deletions must not keep the audit from finding missing objects.
+	deleteErr := w.deleteReleased()
+	if w.owned == nil || !w.auditDue() {
+		return deleteErr
 	}
-	list := len(w.owned.Pending)-len(keys) < maxPending/2 &&
-		now-w.owned.Collected >= w.m.o.OrphanInterval.Milliseconds()
-	if len(keys) == 0 && !list {
-		return nil
-	}
-	if err := w.m.writable(w.ctx); err != nil {
-		return err
-	}
-	next := w.owned.next()
-	next.Pending = slices.DeleteFunc(next.Pending, due)
-	if err := w.m.uploads.acquire(w.ctx); err != nil {
-		return err
-	}
-	err := w.m.bucket.deleteKeys(w.ctx, keys)
-	if err == nil && list {
-		err = w.releaseOrphans(next, time.UnixMilli(now))
-	}
-	w.m.uploads.release()
-	if err != nil {
-		return err
-	}
-	return w.commit(next)
-}
-
-// releaseOrphans lists the partition's objects and releases those that next does not reference. They need no minimum
-// age. This leader has no upload in progress, an earlier one can no longer commit, and a later one claims the manifest
-// before it uploads, which makes the commit of next fail.
-func (w *worker) releaseOrphans(next *Manifest, now time.Time) error {
-	c, v, err := w.view()
-	if err != nil {
-		return err
-	}
-	v.Release()
-	entries := slices.Clone(next.Entries)
-	var unreadable []Entry
-	for _, page := range next.Pages {
-		more, err := w.m.bucket.Page(w.ctx, w.id, page)
-		if damaged(err) {
-			unreadable = append(unreadable, page)
-		} else if err != nil {
-			return err
-		}
-		entries = append(entries, more...)
-	}
-	known := map[string]bool{}
-	for _, e := range append(entries, next.Pages...) {
-		known[e.Object] = true
-	}
-	for _, d := range next.Pending {
-		known[d.Object] = true
-	}
-	next.Collected = now.UnixMilli()
-	prefix, due, full := w.m.bucket.Key(w.id, ""), w.deletionDue(c), errors.New("too many pending deletions")
-	err = w.m.bucket.Store.List(w.ctx, prefix, func(o Object) error {
-		name := strings.TrimPrefix(o.Key, prefix)
-		start, leaderEpoch, ok := parseObjectName(name)
-		keep := known[name] || ok && (leaderEpoch < next.KeepBelowEpoch ||
-			slices.ContainsFunc(unreadable, func(page Entry) bool { return page.Start <= start && start < page.End }))
-		if strings.HasSuffix(name, tmpSuffix) && !known[name] ||
-			!keep && (strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix)) {
-			next.release(due, Entry{Object: name})
-		}
-		if next.Collected == 0 {
-			return full // the next listing continues
-		}
-		return nil
-	})
-	if err != nil && !errors.Is(err, full) {
-		return fmt.Errorf("list %s: %w", prefix, err)
-	}
-	return nil
+	return errors.Join(deleteErr, w.audit())
 }

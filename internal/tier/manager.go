@@ -3,7 +3,6 @@ package tier
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/vfs"
@@ -38,6 +38,11 @@ type Settings struct {
 	SkipUploaded bool
 	// Retention is what a topic without overrides inherits from this broker.
 	Retention Retention
+	// LeaderWait is how long an elected replica that has records waits for the store. If it is negative, it never leads
+	// without having compared its log with the remote log.
+	LeaderWait time.Duration
+	// Grace is how long the objects of deleted topics and replaced remote logs are kept.
+	Grace log.Grace
 }
 
 // Options configure a Manager. All fields are required.
@@ -53,6 +58,8 @@ type Options struct {
 	Settings func(*metadata.Image) Settings
 	// Active reports whether the broker is unfenced and its metadata is current. Otherwise it writes nothing remotely.
 	Active func() bool
+	// Identity returns this process. It is called only while the broker is active.
+	Identity func() Identity
 	// Now is the clock for retention and for the times in manifests.
 	Now    func() time.Time
 	Logger *slog.Logger
@@ -78,12 +85,15 @@ type Manager struct {
 	chunks                *chunkCache
 
 	probed  chan struct{} // closed when the store has passed the probe
-	deleted chan struct{} // signals new entries in deletions
+	deleted chan struct{} // signals new entries in deletions, or a new grace period
+
+	admission admission
 
 	mu          sync.Mutex
 	partitions  map[*Partition]bool
 	definitions map[kafka.UUID]*storedDefinition
 	deletions   map[kafka.UUID]bool // deleted topics; true once recorded in Dir
+	kept        []log.Discarded     // deleted topics whose objects await the end of the grace period
 	probeErr    error
 	snapshotErr error
 	snapshotAt  time.Time
@@ -101,6 +111,7 @@ func New(o Options) *Manager {
 		definitions: map[kafka.UUID]*storedDefinition{}, deletions: map[kafka.UUID]bool{},
 		probeErr: errors.New("the store has not responded to the probe yet"),
 	}
+	m.admission.turn = make(slots, 1)
 	m.bucket = Bucket{m.meter, o.Bucket.ClusterID}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.image.Store(metadata.EmptyImage())
@@ -150,8 +161,11 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	previous := m.image.Load()
 	everything := delta == nil || delta.Base() != previous
 	if everything || len(delta.Configs) > 0 {
-		m.settings.Store(new(m.o.Settings(img)))
+		before := m.settings.Swap(new(m.o.Settings(img)))
 		m.chunks.resize()
+		if now := m.Settings(); now.Grace != before.Grace || now.Incarnation != before.Incarnation {
+			defer m.wakeDeletions() // after the image is stored
+		}
 	}
 	m.image.Store(img) // after the settings, so that no definition has its offset and earlier settings
 	if !everything {
@@ -205,11 +219,20 @@ var (
 	ErrFenced = errors.New("the remote log has a newer owner")
 )
 
-// writable returns nil if this broker may write to the store. It waits briefly for the first probe.
+// writable returns nil if this broker may write to the store: it is active, the store has passed the probe, and no other
+// cluster is known to write there.
 func (m *Manager) writable(ctx context.Context) error {
 	if !m.o.Active() {
 		return errInactive
 	}
+	if err := m.awaitProbe(ctx); err != nil {
+		return err
+	}
+	return m.admitted(ctx, m.o.Interval)
+}
+
+// awaitProbe returns nil once the store has passed the probe. It waits briefly for the first one.
+func (m *Manager) awaitProbe(ctx context.Context) error {
 	select {
 	case <-m.probed:
 		return nil
@@ -229,16 +252,6 @@ func (m *Manager) writable(ctx context.Context) error {
 	return m.probeErr
 }
 
-// checkIncarnation returns ErrFenced if the cluster was replaced by a restore.
-func (m *Manager) checkIncarnation(ctx context.Context) error {
-	stored, err := m.bucket.Incarnation(ctx)
-	if own := m.Settings().Incarnation; err == nil && stored > own {
-		return fmt.Errorf("%w: it was restored to incarnation %d, and this cluster has "+
-			"remote.log.storage.incarnation=%d; stop this cluster", ErrFenced, stored, own)
-	}
-	return err
-}
-
 // Stats are a broker's counters since it started, and its current totals.
 type Stats struct {
 	Requests                       []RequestCount
@@ -250,6 +263,8 @@ type Stats struct {
 	// Failing is the number of background tasks whose last attempt failed: one per partition, the probe and topic
 	// deletion.
 	Failing int
+	// Conflicts and Damaged count the Problems of each kind. Conflicts also counts a second writer.
+	Conflicts, Damaged int
 }
 
 // Stats returns the current statistics.
@@ -266,6 +281,16 @@ func (m *Manager) Stats() Stats {
 		s.RemoteBytes += status.RemoteBytes
 		s.LagBytes += status.LagBytes
 		s.LagSegments += status.LagSegments
+		for _, problem := range p.problems() {
+			if problem.Conflict {
+				s.Conflicts++
+			} else {
+				s.Damaged++
+			}
+		}
+	}
+	if m.admission.current().conflict() != "" {
+		s.Conflicts++
 	}
 	return s
 }

@@ -3,6 +3,7 @@ package tier
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"sort"
 
@@ -16,6 +17,8 @@ const (
 	pageEntries = 64
 	// maxPending bounds Manifest.Pending. Further objects are found by listing.
 	maxPending = 4096
+	// never is a Manifest.Collected that is never due.
+	never = math.MaxInt64
 )
 
 // Owner identifies the only leader that may change a manifest.
@@ -44,10 +47,47 @@ type Entry struct {
 	// Partial is set if the entry is Lost or its object continues past End, and for a page that has such an entry.
 	// MaxTimestamp is then only an upper bound, and the trailer's producer state does not apply.
 	Partial bool `json:"partial,omitempty"`
+	// Version is the object's version after its upload to a VersionedStore, and otherwise Absent.
+	Version Version `json:"version,omitempty"`
 }
 
-// Lost reports whether the entry stands for records that were lost in an unclean election.
+// Lost reports whether the entry stands for records that an unclean election or an operator gave up. Consumers skip them.
 func (e Entry) Lost() bool { return e.Object == "" }
+
+func lostEntry(r offsetRange) Entry {
+	return Entry{Start: r.from, End: r.to, MaxTimestamp: -1, Partial: true}
+}
+
+// missingEntry stands for an object that is gone and whose name is unknown. Consumers wait at it, as at any damage.
+func missingEntry(r offsetRange) Entry {
+	e := lostEntry(r)
+	e.Object = fmt.Sprintf("%020d-0-missing%s", r.from, segmentSuffix)
+	return e
+}
+
+func (e Entry) offsets() offsetRange { return offsetRange{e.Start, e.End} }
+
+func (e Entry) overlaps(d Damage) bool { return d.From < e.End && e.Start < d.To }
+
+// damage describes the whole entry as damaged.
+func (e Entry) damage(cause error) Damage {
+	return Damage{From: e.Start, To: e.End, Object: e.Object, Cause: cause.Error()}
+}
+
+// Discarded is an earlier remote log, whose offsets [From, To) were removed other than by retention or DeleteRecords. Its
+// objects are kept for the grace period.
+type Discarded struct {
+	// Object is the name of its saved manifest.
+	Object string `json:"object"`
+	From   int64  `json:"from"`
+	To     int64  `json:"to"`
+	Bytes  int64  `json:"bytes"`
+	// Time is when it was discarded, in Unix ms.
+	Time  int64  `json:"time"`
+	Cause string `json:"cause"`
+	// Requested is set if a user asked for the removal, by disabling remote storage.
+	Requested bool `json:"requested,omitempty"`
+}
 
 // Deletion is an object that is no longer referenced. It is deleted at Due (Unix ms), so that readers can finish.
 type Deletion struct {
@@ -83,6 +123,11 @@ type Manifest struct {
 	KeepBelowEpoch int32 `json:"keepBelowEpoch,omitempty"`
 	// Collected is when the partition's objects were last listed to find orphans (Unix ms). 0 requests a listing.
 	Collected int64 `json:"collected"`
+	// Damaged has the offsets that a leader could neither read nor upload again, in order.
+	Damaged   []Damage    `json:"damaged,omitempty"`
+	Discarded []Discarded `json:"discarded,omitempty"`
+	// KeepLocal is an operator's decision that the next claim may replace the records that the leader does not have.
+	KeepLocal bool `json:"keepLocal,omitempty"`
 }
 
 // pageReader returns the entries of a page, like Bucket.Page.
@@ -167,6 +212,7 @@ func (m *Manifest) next() *Manifest {
 	n := *m
 	n.Sequence++
 	n.Pages, n.Entries, n.Pending = slices.Clone(m.Pages), slices.Clone(m.Entries), slices.Clone(m.Pending)
+	n.Damaged, n.Discarded = slices.Clone(m.Damaged), slices.Clone(m.Discarded)
 	return &n
 }
 
@@ -227,13 +273,15 @@ func (m *Manifest) expire(start, due int64, read pageReader) {
 	kept := entriesFrom(m.Entries, start)
 	m.release(due, m.Entries[:len(m.Entries)-len(kept)]...)
 	m.Entries, m.LogStart = kept, start
-	m.trimEpochs()
+	m.trim()
 }
 
-// trimEpochs drops the epochs and the producer state that no entry needs.
-func (m *Manifest) trimEpochs() {
+// trim drops the epochs, the damage and the producer state that belong to no entry any more.
+func (m *Manifest) trim() {
 	r := m.remote()
-	if m.Epochs = r.Epochs.Range(r.Start, r.End).Entries(); r.Start == r.End {
+	m.Epochs = r.Epochs.Range(r.Start, r.End).Entries()
+	m.Damaged = slices.DeleteFunc(m.Damaged, func(d Damage) bool { return d.To <= r.Start || d.From >= r.End })
+	if r.Start == r.End {
 		m.Producers = nil
 	}
 }
@@ -262,7 +310,7 @@ func (m *Manifest) truncate(end, due int64, read pageReader) error {
 	}
 	m.release(due, m.Entries[n:]...)
 	m.Entries = m.Entries[:n]
-	m.trimEpochs()
+	m.trim()
 	return nil
 }
 
@@ -272,7 +320,7 @@ func (m *Manifest) clear(start, due int64) {
 		m.Collected = 0
 	}
 	m.release(due, m.Entries...)
-	m.LogStart, m.Pages, m.Entries, m.Epochs, m.Producers = start, nil, nil, nil, nil
+	m.LogStart, m.Pages, m.Entries, m.Epochs, m.Producers, m.Damaged = start, nil, nil, nil, nil, nil
 }
 
 // history is the part of a leader's log that a manifest must agree with.
@@ -311,26 +359,32 @@ type offsetRange struct{ from, to int64 }
 
 func (r offsetRange) empty() bool { return r.to <= r.from }
 
+func (r offsetRange) intersect(other offsetRange) offsetRange {
+	return offsetRange{max(r.from, other.from), min(r.to, other.to)}
+}
+
 // reconcile makes the manifest a prefix of a new leader's log. It returns the uploaded offsets that the leader does
-// not have, and the offsets that the leader has in neither tier. Both are empty unless an election was unclean or
-// tiering was disabled in between.
-func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, lost offsetRange, err error) {
-	r := m.remote()
-	common, ok := r.CommonEnd(h.epochs, h.end)
-	if !ok || common <= h.logStart {
-		m.clear(h.localStart, due)
-		return offsetRange{max(r.Start, h.logStart), r.End}, offsetRange{}, nil
-	}
-	if common < r.End {
+// not have, and a gap of offsets that the leader has deleted locally and the manifest lacks. The gap becomes the last
+// entry, as a Lost one.
+func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, gap offsetRange, err error) {
+	removed = h.unshared(m)
+	common, ok := m.remote().CommonEnd(h.epochs, h.end)
+	switch {
+	case !ok || common <= h.logStart:
+		m.clear(h.logStart, due)
+	case m.KeepLocal && m.LogStart > h.logStart:
+		// Another writer has expired records that this log retains. The entries are found again in the gap, or uploaded.
+		m.clear(h.logStart, due)
+	case common < m.End():
 		if err := m.truncate(common, due, read); err != nil {
-			return removed, lost, err
+			return removed, gap, err
 		}
 	}
 	// Raising the log start offset over the gap would delete the intact records below it.
-	if lost = (offsetRange{common, h.localStart}); !lost.empty() {
-		m.add(Entry{Start: lost.from, End: lost.to, MaxTimestamp: -1, Partial: true}, h.epochs)
+	if gap = (offsetRange{m.End(), h.localStart}); !gap.empty() {
+		m.add(lostEntry(gap), h.epochs)
 	}
-	return offsetRange{common, r.End}, lost, nil
+	return removed, gap, nil
 }
 
 // retainedStart returns the log start offset that retention allows. tail has the sealed local segments above End(),

@@ -34,7 +34,7 @@ func TestReconcileKeepsTheCommonHistory(t *testing.T) {
 		"between objects":   {history{0, 0, 250, epochs(t, 0, 0, 1, 100)}, 0, 100, offsetRange{100, 200}, offsetRange{}, 2, 0},
 		"longer epoch":      {history{0, 0, 250, epochs(t, 0, 0)}, 0, 100, offsetRange{100, 200}, offsetRange{}, 2, 0},
 		"deleted locally":   {history{0, 150, 250, epochs(t, 0, 0)}, 0, 150, offsetRange{100, 200}, offsetRange{100, 150}, 2, 1},
-		"nothing in common": {history{0, 30, 250, epochs(t, 1, 0)}, 30, 30, offsetRange{0, 200}, offsetRange{}, 4, 0},
+		"nothing in common": {history{0, 30, 250, epochs(t, 1, 0)}, 0, 30, offsetRange{0, 200}, offsetRange{0, 30}, 4, 1},
 		"all expired":       {history{220, 220, 250, epochs(t, 2, 220)}, 220, 220, offsetRange{}, offsetRange{}, 4, 0},
 	} {
 		m := &Manifest{}

@@ -129,6 +129,18 @@ func (m *meter) GetRange(ctx context.Context, key string, position, length int64
 	return meteredBody{r, body}, nil
 }
 
+// Version implements VersionedStore. It returns Absent if the wrapped store does not.
+func (m *meter) Version(ctx context.Context, key string) (Version, error) {
+	versioned, ok := m.store.(VersionedStore)
+	if !ok {
+		return Absent, nil
+	}
+	r := m.begin(ctx, opGetRange, 0)
+	defer r.end()
+	version, err := versioned.Version(r.ctx, key)
+	return version, r.result(err)
+}
+
 type meteredBody struct {
 	r    *request
 	body io.ReadCloser

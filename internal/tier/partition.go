@@ -74,7 +74,9 @@ type Partition struct {
 	manifest  *Manifest          // the latest one seen, or nil
 	claimedIn int32              // the leader epoch in which this replica claimed manifest, or -1
 	reload    reloadState
-	failure   error // of the last round
+	failure   error    // of the last round
+	problem   *Problem // the conflict or damage that the rounds have met since the last successful one
+	suspects  []Damage // see suspect
 	// chunkEnds has the end offsets of recently finished chunks, which identify sequential readers.
 	chunkEnds [16]int64
 	nextEnd   int
@@ -150,6 +152,8 @@ type worker struct {
 	version Version
 	// electedAt is when the replica began to wait as Elected.
 	electedAt time.Time
+	// fencedAt is when this leader first found a later owner in the manifest, or zero.
+	fencedAt time.Time
 	// incomplete is set while an Elected replica is known to lack uploaded records or their transaction markers.
 	incomplete bool
 	// unclean is set from an unclean election until the replica follows again.
@@ -197,7 +201,10 @@ func (w *worker) round(ctx context.Context) error {
 	w.Partition.role = role
 	w.mu.Unlock()
 	if role != w.role || enabled != w.enabled {
-		w.owned = nil
+		w.owned, w.fencedAt = nil, time.Time{}
+	}
+	if w.owned != nil && w.owned.Owner.Incarnation != w.m.Settings().Incarnation {
+		w.owned = nil // an operator has resolved a conflict
 	}
 	if role.Duty == Elected && w.role.Duty != Elected {
 		// Only Replica.Suspend ends a leadership within its epoch.
@@ -212,25 +219,9 @@ func (w *worker) round(ctx context.Context) error {
 	case role.Duty == Elected:
 		return w.takeOver()
 	case role.Duty == Leading:
-		return w.offloadDespite(w.lead())
+		return w.lead()
 	}
-	return w.offloadDespite(w.follow())
-}
-
-// offloadDespite applies local retention with the last known manifest if a round failed to reach the store, so that an
-// outage does not keep uploaded segments on the disk. It returns err.
-func (w *worker) offloadDespite(err error) error {
-	if errors.Is(err, ErrNotFound) || errors.Is(err, ErrCorrupt) || errors.Is(err, ErrFenced) {
-		w.forgetManifest()
-	}
-	w.mu.Lock()
-	m := w.manifest
-	w.mu.Unlock()
-	if err == nil || m == nil {
-		return err
-	}
-	_, offloadErr := w.offload(m.remote())
-	return errors.Join(err, offloadErr)
+	return errors.Join(w.follow(), w.recheckSuspects())
 }
 
 // forgetManifest drops a manifest that may describe deleted objects.
@@ -260,43 +251,7 @@ func (w *worker) history() (history, error) {
 	return historyOf(v), nil
 }
 
-// follow deletes the local segments that are due and uploaded. It reads the manifest only if there are any, or if the
-// log has lost the epochs of its remote records.
-func (w *worker) follow() error {
-	h, err := w.history()
-	if err != nil {
-		return err
-	}
-	blocked, err := w.offload(log.Remote{})
-	_, epochsKnown := h.epochs.ForOffset(h.logStart)
-	if err != nil || !blocked && (epochsKnown || h.logStart == h.localStart) {
-		return err
-	}
-	m, err := w.refresh(w.ctx)
-	if errors.Is(err, ErrNotFound) {
-		w.forgetManifest()
-		return nil // the leader has not created it yet
-	} else if err != nil {
-		return err
-	}
-	_, err = w.offload(m.remote())
-	return err
-}
-
-// offload applies local retention to the records in r.
-func (w *worker) offload(r log.Remote) (blocked bool, err error) {
-	c := w.topicConfig()
-	if !c.Enabled {
-		return false, context.Canceled // disabled during this round
-	}
-	err = w.replica.Update(w.role, func(l *log.Log) error {
-		blocked, err = l.Offload(w.m.o.Now(), r, c.LocalRetentionMs, c.LocalRetentionBytes)
-		return err
-	})
-	return blocked, err
-}
-
-// refresh reads the manifest, lets the log adopt its start offset and epochs, and makes it available to readers.
+// refresh reads the manifest, restores the log's epochs from it if they are lost, and makes it available to readers.
 func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 	p.mu.Lock()
 	before := p.manifest
@@ -307,7 +262,7 @@ func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 	}
 	role, _, v := p.replica.State()
 	v.Release()
-	if err := p.replica.Update(role, func(l *log.Log) error { return l.AdoptRemote(m.remote()) }); err != nil {
+	if err := p.replica.Update(role, func(l *log.Log) error { return l.RestoreEpochs(m.remote()) }); err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
@@ -352,10 +307,15 @@ func manifestRequest[T any](ctx context.Context, m *Manager, f func() (T, error)
 		case <-ctx.Done():
 		}
 	}
+	return none, timedOut(ctx)
+}
+
+// timedOut returns the error of a wait for the store that ctx has ended.
+func timedOut(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return none, errTimeout
+		return errTimeout
 	}
-	return none, ctx.Err()
+	return ctx.Err()
 }
 
 // event returns an event about the partition, without a reason.

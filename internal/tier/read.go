@@ -1,6 +1,7 @@
 package tier
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -8,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/record"
 )
 
 // ErrUnavailable matches the errors of reads from the remote tier. They are retriable, and never affect the local log.
@@ -199,7 +200,7 @@ func (p *Partition) trailer(e Entry, by reader) (*Trailer, error) {
 		run: func(ctx context.Context) (*Trailer, error) {
 			t, err := p.m.bucket.Trailer(ctx, p.id, e)
 			if err != nil {
-				return nil, p.loadFailed(ctx, e, err)
+				return nil, p.loadFailed(ctx, e, e.offsets(), err)
 			}
 			t.Producers, t.Epochs = nil, nil
 			return t, nil
@@ -208,10 +209,10 @@ func (p *Partition) trailer(e Entry, by reader) (*Trailer, error) {
 }
 
 // retainedSize returns about the memory of a cached trailer and its cache entry.
-func retainedSize(t *Trailer) int64 { return int64(512 + 48*cap(t.Chunks) + 24*cap(t.Aborted)) }
+func retainedSize(t *Trailer) int64 { return int64(512 + 80*cap(t.Chunks) + 24*cap(t.Aborted)) }
 
 // pageBytes is about the memory of a decoded page.
-const pageBytes = pageEntries * 112
+const pageBytes = pageEntries * 160
 
 // page returns the entries of a page without waiting, like cache.get.
 func (p *Partition) page(page Entry, by reader) ([]Entry, error) {
@@ -221,30 +222,63 @@ func (p *Partition) page(page Entry, by reader) ([]Entry, error) {
 		run: func(ctx context.Context) ([]Entry, error) {
 			entries, err := p.m.bucket.Page(ctx, p.id, page)
 			if err != nil {
-				return nil, p.loadFailed(ctx, page, err)
+				return nil, p.loadFailed(ctx, page, page.offsets(), err)
 			}
 			return entries, nil
 		},
 	})
 }
 
-// loadFailed returns the error for a failed download of e. If the object is missing or corrupt, it reloads the
-// manifest, and reports an event if that still references the object.
-func (p *Partition) loadFailed(ctx context.Context, e Entry, err error) error {
-	if !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrCorrupt) {
+// loadFailed returns the error for a failed download of the offsets r of e. If the object is missing or corrupt, it
+// reloads the manifest, which may no longer reference it, and reports it for repair.
+func (p *Partition) loadFailed(ctx context.Context, e Entry, r offsetRange, err error) error {
+	damage, ok := errors.AsType[*Damage](asDamage(err, e, r))
+	if !ok {
 		return unavailable(err)
 	}
-	m, reloadErr := p.refresh(ctx)
-	if reloadErr != nil {
-		return unavailable(errors.Join(err, reloadErr))
+	_, reloadErr := p.refresh(ctx)
+	p.suspect(*damage)
+	return unavailable(errors.Join(err, reloadErr))
+}
+
+// Batches downloads the remote batches from the one that ends at or above offset, up to the end of its chunk, for the
+// repair of a local segment. It waits for the store.
+func (p *Partition) Batches(ctx context.Context, offset int64) ([]byte, error) {
+	// The damaged batches cannot be compared, so the remote log must not be suspected of having another history.
+	if slices.ContainsFunc(p.problems(), func(problem Problem) bool { return problem.Conflict }) {
+		return nil, errors.New("it conflicts with this replica")
 	}
-	referenced := slices.ContainsFunc(m.Pages, func(page Entry) bool { return page.Object == e.Object })
-	if offset := max(e.Start, m.LogStart); !referenced && offset < m.End() {
-		now, findErr := m.find(offset, func(page Entry) ([]Entry, error) { return p.m.bucket.Page(ctx, p.id, page) })
-		referenced = findErr == nil && now.Object == e.Object
+	if err := p.m.writable(ctx); err != nil {
+		return nil, err
 	}
-	if referenced {
-		p.record(ledger.RemoteObjectDamaged, offsetRange{e.Start, e.End}, err.Error())
-	}
-	return unavailable(err)
+	return manifestRequest(ctx, p.m, func() ([]byte, error) {
+		b := p.m.bucket
+		m, _, err := b.Manifest(ctx, p.id)
+		if err != nil {
+			return nil, err
+		}
+		absent := fmt.Errorf("it does not have offset %d", offset)
+		if offset < m.LogStart || offset >= m.End() {
+			return nil, absent
+		}
+		e, err := m.find(offset, func(page Entry) ([]Entry, error) { return b.Page(ctx, p.id, page) })
+		if err != nil || e.Lost() {
+			return nil, cmp.Or(err, absent)
+		}
+		t, err := b.Trailer(ctx, p.id, e)
+		if err != nil || len(t.chunksFrom(offset)) == 0 {
+			return nil, cmp.Or(err, absent)
+		}
+		var chunk bytes.Buffer
+		if err := b.Chunk(ctx, p.id, e, t.chunksFrom(offset)[0], &chunk); err != nil {
+			return nil, err
+		}
+		var wanted []byte
+		for batch, err := range record.Batches(chunk.Bytes()) {
+			if err == nil && batch.LastOffset() >= offset && batch.BaseOffset() < e.End {
+				wanted = append(wanted, batch...)
+			}
+		}
+		return wanted, nil
+	})
 }

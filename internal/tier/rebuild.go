@@ -19,13 +19,16 @@ type State struct {
 	Remote log.Remote
 	// Producers is the producer snapshot at Remote.End.
 	Producers []byte
+	// Replaced says what happens to the replica's local records.
+	Replaced log.Disposal
 	// aborted has the aborted transactions among those open at Remote.End. It is nil if their outcomes are lost.
 	aborted []AbortedTxn
 }
 
 // StateFrom reads the manifest and returns the state at the first segment boundary at or above offset. The caller must
-// verify that its source has the same leader epoch at Remote.End-1.
-func (p *Partition) StateFrom(ctx context.Context, offset int64) (*State, error) {
+// verify that its source has the same leader epoch at Remote.End-1. The replica's own records are compared with the
+// remote log, unless they are below logStart, the source's log start offset.
+func (p *Partition) StateFrom(ctx context.Context, logStart, offset int64) (*State, error) {
 	m, _, err := p.m.readManifest(ctx, p.id)
 	if err != nil {
 		return nil, err
@@ -34,7 +37,34 @@ func (p *Partition) StateFrom(ctx context.Context, offset int64) (*State, error)
 		return nil, fmt.Errorf("the remote log has offsets %d to %d, but offset %d is needed", m.LogStart, m.End()-1,
 			offset-1)
 	}
-	return p.m.bucket.stateFrom(ctx, p.id, m, offset)
+	s, err := p.m.bucket.stateFrom(ctx, p.id, m, offset)
+	if err != nil {
+		return nil, err
+	}
+	s.Replaced, err = p.disposalOfLocal(ctx, m, logStart)
+	if _, differs := errors.AsType[*ConflictError](err); differs {
+		s.Replaced, err = log.Discard, nil // the leader decides the history, and has verified the remote one
+	}
+	return s, err
+}
+
+// disposalOfLocal compares all local records from offset from on with the remote log that is about to replace them. They
+// may be deleted only if it has them all. It returns *ConflictError if it has others.
+func (p *Partition) disposalOfLocal(ctx context.Context, m *Manifest, from int64) (log.Disposal, error) {
+	_, _, v := p.replica.State()
+	local := offsetRange{max(from, v.LocalLogStartOffset), v.EndOffset}
+	v.Release()
+	if local.empty() {
+		return log.Delete, nil
+	}
+	err := p.compare(ctx, m, local, true)
+	if damage, ok := errors.AsType[*Damage](err); ok && damage.Object != "" {
+		p.suspect(*damage)
+	}
+	if inconclusive(err) || (err == nil && local.from < m.LogStart) {
+		return log.Discard, nil
+	}
+	return log.Delete, err
 }
 
 func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Manifest, offset int64) (*State, error) {
@@ -79,14 +109,12 @@ func (s *State) markers() (all []record.EndTxnMarker) {
 	return all
 }
 
-// These limit how long an elected replica that has records waits for the store.
-const (
-	cleanWait   = 2 * time.Second
-	uncleanWait = 30 * time.Second
-)
+// uncleanWait is the least that a replica waits for the store after an unclean election. It probably lacks records.
+const uncleanWait = 30 * time.Second
 
 // takeOver lets an Elected replica lead once it has continued the remote log or knows that it cannot. An empty replica
-// waits indefinitely, because its first append would replace the whole remote log. So does an incomplete one.
+// waits indefinitely, because its first append would conflict with the whole remote log. So does an incomplete one, and
+// any replica if Settings.LeaderWait says so.
 func (w *worker) takeOver() error {
 	h, err := w.history()
 	if err != nil {
@@ -98,16 +126,21 @@ func (w *worker) takeOver() error {
 		return err
 	}
 	w.incomplete = w.incomplete || h.end == h.logStart || len(open) > 0
-	deadline := w.electedAt.Add(cleanWait)
+	wait := w.m.Settings().LeaderWait
+	waitsForever := wait < 0
 	if w.role.Unclean {
-		deadline = w.electedAt.Add(uncleanWait)
+		wait = max(wait, uncleanWait)
 	}
-	if !w.incomplete {
+	deadline := w.electedAt.Add(wait)
+	if !w.incomplete && !waitsForever {
 		var cancel context.CancelFunc
 		w.ctx, cancel = context.WithDeadline(w.ctx, deadline)
 		defer cancel()
 	}
-	if err = w.continueRemote(); err == nil || !w.incomplete && !time.Now().Before(deadline) {
+	err = w.continueRemote()
+	// continueRemote may have learned that the log is incomplete.
+	givesUp := !w.incomplete && !waitsForever && !time.Now().Before(deadline)
+	if err == nil || givesUp {
 		w.replica.Lead(w.role)
 		return err
 	}
@@ -160,24 +193,34 @@ func (w *worker) continueRemote() error {
 	} else if err != nil {
 		return err
 	}
-	r := m.remote()
-	w.incomplete = w.incomplete || h.behind(m)
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RestoreEpochs(m.remote()) }); err != nil {
+		return err
+	}
+	// An operator's choice of the local records cannot have meant an empty log, whose disk may have been wiped since.
+	if m.KeepLocal && h.end > h.logStart {
+		return nil
+	}
+	m.KeepLocal = false
+	rel, err := w.relate(m)
+	if err != nil {
+		return err
+	}
+	if rel.behind {
+		w.incomplete = true
+		// This leader cannot tell whether the manifest is the latest, so objects beyond its end may be the only copy.
+		m.KeepBelowEpoch = max(m.KeepBelowEpoch, w.role.LeaderEpoch)
+	}
 	// Fence the previous leader first, or it could upload past the offset at which this one continues.
 	if err := w.commit(m); err != nil {
 		return err
 	}
-	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(r) }); err != nil {
-		return err
+	if rel.behind {
+		err = w.startAfter(m, rel.agreed)
+	} else if common, ok := m.remote().CommonEnd(rel.agreed.epochs, rel.agreed.end); !ok || common < m.End() {
+		return nil // the claim decides
 	}
-	if h, err = w.history(); err != nil {
+	if err != nil {
 		return err
-	}
-	if h.behind(m) {
-		if err := w.startAfter(m, h); err != nil {
-			return err
-		}
-	} else if common, ok := r.CommonEnd(h.epochs, h.end); !ok || common < r.End {
-		return nil
 	}
 	return w.completeTransactions(m)
 }
@@ -186,8 +229,9 @@ func (w *worker) continueRemote() error {
 func (w *worker) startAfter(m *Manifest, h history) (err error) {
 	r := m.remote()
 	if last, ok := r.Epochs.Latest(); ok && last.Epoch > w.role.LeaderEpoch {
-		return fmt.Errorf("the remote log has records of leader epoch %d, above the current epoch %d; a restore must "+
-			"start with a higher one", last.Epoch, w.role.LeaderEpoch)
+		return &ConflictError{From: h.end, To: r.End, cause: fmt.Sprintf("it has records of leader epoch %d, above the "+
+			"current epoch %d; to continue after them, skip the used epochs with `stele quorum recover`",
+			last.Epoch, w.role.LeaderEpoch)}
 	}
 	s := &State{Remote: r, Producers: producer.FormatSnapshot(&producer.Table{})}
 	if r.Start < r.End {
@@ -195,10 +239,13 @@ func (w *worker) startAfter(m *Manifest, h history) (err error) {
 			return err
 		}
 	}
+	if s.Replaced, err = w.disposalOfLocal(w.ctx, m, h.logStart); err != nil {
+		return err
+	}
 	s.Remote.Start = max(r.Start, h.logStart)
 	s.Remote.Epochs = s.Remote.Epochs.Range(s.Remote.Start, r.End)
 	err = w.replica.Update(w.role, func(l *log.Log) error {
-		return l.StartAfterRemote(s.Remote, s.Producers, "continuing at the end of the remote log")
+		return l.StartAfterRemote(s.Remote, s.Producers, "continuing at the end of the remote log", s.Replaced)
 	})
 	if err == nil {
 		w.record(ledger.RemoteLogContinued, offsetRange{h.end, r.End}, "the new leader did not have these offsets")

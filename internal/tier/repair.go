@@ -1,146 +1,200 @@
 package tier
 
 import (
-	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
+	"math"
+	"slices"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log/producer"
 )
 
-// RepairAdvice tells an operator what to do about a partition whose manifest or last object is missing or corrupt.
+// RepairAdvice tells an operator what to do about a partition whose manifest or objects are missing or corrupt.
 func RepairAdvice(topic string, partition int32) string {
-	return fmt.Sprintf("put the object back, or give up the unreadable records with `stele tier repair %s "+
-		"--partition %d`", topic, partition)
-}
-
-// segments calls visit for each segment object of a partition.
-func (b Bucket) segments(
-	ctx context.Context, p kafka.TopicIDPartition, visit func(o Object, start int64, leaderEpoch int32),
-) error {
-	prefix := b.Key(p, "")
-	err := b.Store.List(ctx, prefix, func(o Object) error {
-		name := strings.TrimPrefix(o.Key, prefix)
-		if start, leaderEpoch, ok := parseObjectName(name); ok && strings.HasSuffix(name, segmentSuffix) {
-			visit(o, start, leaderEpoch)
-		}
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("list %s: %w", prefix, err)
-	}
-	return nil
+	return fmt.Sprintf("put the object back, or run `stele tier repair %s --partition %d`, which gives up only what "+
+		"no other object has", topic, partition)
 }
 
 // CheckUnused is for a partition without a readable manifest. It returns the highest leader epoch of its segment
 // objects, and ErrNotFound if one starts at or above offset: a manifest precedes the first upload, so it was lost.
 func (b Bucket) CheckUnused(ctx context.Context, p kafka.TopicIDPartition, offset int64) (lastEpoch int32, err error) {
-	used := false
-	err = b.segments(ctx, p, func(_ Object, start int64, leaderEpoch int32) {
-		used, lastEpoch = used || start >= offset, max(lastEpoch, leaderEpoch)
-	})
-	if err == nil && used {
-		err = fmt.Errorf("the partition has segment objects, but %s is missing (%w)", b.Key(p, manifestName),
-			ErrNotFound)
+	listed, err := b.list(ctx, p)
+	if err != nil {
+		return 0, err
+	}
+	for _, s := range listed.segments() {
+		lastEpoch = max(lastEpoch, s.uploader)
+		if s.start >= offset {
+			err = fmt.Errorf("the partition has segment objects, but %s is missing (%w)", b.Key(p, manifestName),
+				ErrNotFound)
+		}
 	}
 	return lastEpoch, err
 }
 
-// Repair makes a remote log whose manifest or last objects are missing or corrupt usable for a new leader. It returns
-// the offsets [from, to) that it gave up, which are not reused; the range is empty if no records are lost. It deletes
-// nothing, and exempts the existing objects from the orphan check. With dryRun it writes nothing.
-func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, dryRun bool) (from, to int64, err error) {
-	key := b.Key(p, manifestName)
-	var lost offsetRange
-	m, version, err := b.Manifest(ctx, p)
-	corrupt := errors.Is(err, ErrCorrupt) // blocks a new leader even if the partition has no segment objects
-	if err == nil {
-		m = m.next()
-		lost, err = b.dropDamagedEnd(ctx, p, m)
-	} else if damaged(err) {
-		m, lost, version, err = b.replaceManifest(ctx, p, err)
-	}
-	if err != nil || lost.empty() && !corrupt || dryRun {
-		return lost.from, lost.to, err
-	}
-	m.KeepBelowEpoch = m.Owner.LeaderEpoch + 1
-	_, err = b.Write(ctx, key, m, version)
-	return lost.from, lost.to, err
+// Range is the offsets [From, To).
+type Range struct {
+	From int64 `json:"from"`
+	To   int64 `json:"to"`
 }
 
-// dropDamagedEnd marks the entries after the last readable trailer as lost, and continues with that trailer's producer
-// state.
-func (b Bucket) dropDamagedEnd(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) (offsetRange, error) {
-	lost, producers := offsetRange{m.End(), m.End()}, producer.FormatSnapshot(&producer.Table{})
-	for i := len(m.Entries) - 1; i >= 0 && !m.Entries[i].Lost(); i-- {
-		e := m.Entries[i]
+// appendRange adds r to sorted ranges, and joins it with the last one if they touch.
+func appendRange(ranges []Range, r offsetRange) []Range {
+	if n := len(ranges); n > 0 && ranges[n-1].To == r.from {
+		ranges[n-1].To = r.to
+		return ranges
+	}
+	return append(ranges, Range{r.from, r.to})
+}
+
+// Repaired is the result of Bucket.Repair.
+type Repaired struct {
+	// Manifest is set if the manifest was missing, corrupt or outdated, and was rebuilt from the segment objects.
+	Manifest bool `json:"manifestRebuilt"`
+	// Recovered has the offsets that were found in objects that the manifest did not lead to.
+	Recovered []Range `json:"recovered"`
+	// GivenUp has the offsets that no object has. Consumers skip them, and they are not reused.
+	GivenUp []Range `json:"givenUp"`
+}
+
+// RepairOptions configure Bucket.Repair.
+type RepairOptions struct {
+	// Data downloads all records, to find corrupt ones that no broker has read yet.
+	Data bool
+	// DryRun writes nothing.
+	DryRun bool
+	// Progress is called with the size of each object that was checked. It must not be nil.
+	Progress func(bytes int64)
+}
+
+// Repair makes a damaged remote log readable again, from its objects alone. It rebuilds the manifest and its pages, and
+// gives up the records of each object that is missing or corrupt, unless another object has them. It deletes nothing,
+// and exempts the existing objects from the orphan check. It returns ErrConflict if a leader changed the manifest
+// meanwhile.
+func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, o RepairOptions) (Repaired, error) {
+	result := Repaired{Recovered: []Range{}, GivenUp: []Range{}}
+	m, version, listed, err := b.manifestToRepair(ctx, p, &result)
+	if err != nil {
+		return result, err
+	}
+	damage, _, err := b.findDamage(ctx, p, m, listed, o.Data, o.Progress)
+	if err != nil || (len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest) {
+		return result, err
+	}
+	put := func(start int64, suffix string, body Body) (string, error) {
+		name := objectName(start, max(m.Owner.LeaderEpoch, 0), suffix)
+		if o.DryRun {
+			return name, nil
+		}
+		return name, b.Store.Put(ctx, b.Key(p, name), body)
+	}
+	mender := &mender{ctx: ctx, bucket: b, id: p, next: m, epochs: m.remote().Epochs, put: put, giveUp: true}
+	if err := mender.mend(damage); err != nil {
+		return result, err
+	}
+	for _, r := range mender.restored {
+		result.Recovered = appendRange(result.Recovered, r)
+	}
+	for _, d := range mender.missing {
+		result.GivenUp = appendRange(result.GivenUp, offsetRange{d.From, d.To})
+	}
+	if o.DryRun {
+		return result, nil
+	}
+	if err := b.keepLastProducers(ctx, p, m); err != nil {
+		return result, err
+	}
+	if err := m.paginate(put); err != nil {
+		return result, err
+	}
+	m.Damaged, m.KeepBelowEpoch = nil, max(m.KeepBelowEpoch, m.Owner.LeaderEpoch+1)
+	if err := m.check(); err != nil {
+		return result, fmt.Errorf("refusing to write an invalid manifest: %w", err)
+	}
+	_, err = b.Write(ctx, b.Key(p, manifestName), m, version)
+	return result, err
+}
+
+// manifestToRepair returns a copy of the manifest that covers all objects, and the version that it replaces.
+func (b Bucket) manifestToRepair(
+	ctx context.Context, p kafka.TopicIDPartition, result *Repaired,
+) (m *Manifest, version Version, listed listing, err error) {
+	m, version, readErr := b.Manifest(ctx, p)
+	if readErr != nil && !damaged(readErr) {
+		return nil, Absent, nil, readErr
+	}
+	if listed, err = b.list(ctx, p); err != nil {
+		return nil, Absent, nil, err
+	}
+	if readErr != nil {
+		result.Manifest = true
+		if m, err = b.rebuildManifest(ctx, p, listed, -1); err == nil {
+			m.reserveUnreadableEnd(listed)
+		}
+		return m, version, listed, err
+	}
+	m = m.next()
+	if len(m.unreferencedTail(listed)) == 0 {
+		return m, version, listed, nil
+	}
+	later, err := b.readObjects(ctx, p, listed, m.continuedBy)
+	if err != nil || len(later) == 0 {
+		return m, version, listed, err
+	}
+	result.Manifest = true
+	m.extend(chain(later, offsetRange{m.End(), lastOf(later).End}, epoch.Cache{}))
+	return m, version, listed, nil
+}
+
+// reserveUnreadableEnd extends a rebuilt manifest over a last object whose trailer is damaged, so that its offsets are
+// not reused. Its end is unknown, but no segment spans more than 2^31 offsets.
+func (m *Manifest) reserveUnreadableEnd(listed listing) {
+	segments := listed.segments()
+	if n := len(segments); n > 0 && segments[n-1].start >= m.End() && segments[n-1].uploader == m.Owner.LeaderEpoch {
+		m.extend([]foundObject{{Entry: lostEntry(offsetRange{m.End(), segments[n-1].start + math.MaxInt32 + 1})}})
+	}
+}
+
+// keepLastProducers gives a manifest whose last entry was given up the producer state of the last complete object.
+func (b Bucket) keepLastProducers(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) error {
+	if n := len(m.Entries); n == 0 || !m.Entries[n-1].Partial || m.Producers != nil {
+		return nil
+	}
+	m.Producers = producer.FormatSnapshot(&producer.Table{})
+	for _, e := range slices.Backward(m.Entries) {
+		if e.Partial {
+			continue
+		}
 		t, err := b.Trailer(ctx, p, e)
 		if err == nil {
-			if !e.Partial {
-				producers = t.Producers
-			}
-			break
-		} else if !damaged(err) {
-			return offsetRange{}, err
+			m.Producers = t.Producers
 		}
-		m.Entries[i] = Entry{Start: e.Start, End: e.End, MaxTimestamp: -1, Uploaded: e.Uploaded, Partial: true}
-		lost.from = max(e.Start, m.LogStart)
+		return err
 	}
-	if m.Producers == nil {
-		m.Producers = producers
-	}
-	return lost, nil
+	return nil
 }
 
-// replaceManifest returns an empty manifest that starts after the partition's segment objects, and the version that it
-// replaces. cause is the error of reading the current one.
-func (b Bucket) replaceManifest(
-	ctx context.Context, p kafka.TopicIDPartition, cause error,
-) (m *Manifest, lost offsetRange, version Version, err error) {
-	if errors.Is(cause, ErrCorrupt) {
-		if _, version, err = b.Store.Get(ctx, b.Key(p, manifestName)); err != nil {
-			return nil, lost, version, fmt.Errorf("read %s: %w", b.Key(p, manifestName), err)
+// KeepLocal lets the partition's leader replace the remote records that it does not have, as an operator's decision of
+// a conflict. The replaced objects are kept for the grace period. incarnation is that of the cluster whose records
+// stay; a manifest of an earlier one is taken from its owner. A partition without a readable manifest needs no decision.
+func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, incarnation int64) error {
+	for {
+		m, version, err := b.Manifest(ctx, p)
+		if damaged(err) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		m = m.next()
+		m.KeepLocal = true
+		if m.Owner.Incarnation < incarnation {
+			m.Owner = Owner{Incarnation: incarnation, LeaderEpoch: -1}
+		}
+		if _, err := b.Write(ctx, b.Key(p, manifestName), m, version); !errors.Is(err, ErrConflict) {
+			return err
 		}
 	}
-	m = &Manifest{Sequence: 1, MaxProducerID: -1}
-	var last Object
-	lastStart := int64(-1)
-	err = b.segments(ctx, p, func(o Object, start int64, leaderEpoch int32) {
-		if lastStart < 0 || start < lost.from {
-			lost.from = start
-		}
-		if m.Owner.LeaderEpoch = max(m.Owner.LeaderEpoch, leaderEpoch); start > lastStart {
-			last, lastStart = o, start
-		}
-	})
-	if err != nil || lastStart < 0 {
-		return m, lost, version, err
-	}
-	if lost.to, err = b.objectEnd(ctx, p, last); damaged(err) {
-		lost.to, err = lastStart+1<<31, nil // a segment spans fewer offsets
-	}
-	m.LogStart, m.MaxEnd = lost.to, lost.to
-	return m, lost, version, err
-}
-
-// objectEnd returns the offset after a segment object's last record, without a manifest.
-func (b Bucket) objectEnd(ctx context.Context, p kafka.TopicIDPartition, o Object) (int64, error) {
-	var footer bytes.Buffer
-	if err := b.copyRange(ctx, &footer, o.Key, max(o.Size-8, 0), 8); err != nil {
-		return 0, err
-	}
-	size := int64(binary.BigEndian.Uint64(footer.Bytes()))
-	if size < 0 || size > min(o.Size-8, MaxDocumentBytes) {
-		return 0, ErrCorrupt
-	}
-	name := strings.TrimPrefix(o.Key, b.Key(p, ""))
-	t, err := b.Trailer(ctx, p, Entry{Object: name, Size: o.Size - 8 - size, TrailerSize: size})
-	if err != nil {
-		return 0, err
-	}
-	return t.End, nil
 }

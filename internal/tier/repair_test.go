@@ -20,8 +20,9 @@ func TestRepairReplacesACorruptManifestWithoutSegmentObjects(t *testing.T) {
 		dryRun bool
 		want   error
 	}{{true, tier.ErrCorrupt}, {false, nil}} {
-		if from, to, err := b.Repair(t.Context(), p, step.dryRun); from != to || err != nil {
-			t.Fatalf("the repair gave up [%d, %d): %v", from, to, err)
+		result, err := b.Repair(t.Context(), p, tier.RepairOptions{DryRun: step.dryRun, Progress: func(int64) {}})
+		if len(result.GivenUp) > 0 || err != nil {
+			t.Fatalf("the repair gave up %v, want nothing: %v", result.GivenUp, err)
 		}
 		if _, _, err := b.Manifest(t.Context(), p); !errors.Is(err, step.want) {
 			t.Errorf("reading the manifest after a repair with dryRun=%t: %v, want %v", step.dryRun, err, step.want)

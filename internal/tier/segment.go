@@ -18,6 +18,9 @@ import (
 // chunkSize is the size at which a chunk is closed. It trades the number of reads against the latency of the first.
 const chunkSize = 4 << 20
 
+// footerSize is the number of bytes after the trailer.
+const footerSize = 8
+
 // Trailer has everything needed to read a segment object and to continue the log at its end.
 type Trailer struct {
 	// Start and End are the offsets [Start, End) that were uploaded.
@@ -30,6 +33,8 @@ type Trailer struct {
 	Aborted []AbortedTxn `json:"aborted,omitempty"`
 	// Producers is the producer snapshot at End, in Kafka's format.
 	Producers []byte `json:"producers"`
+	// Compacted is set if the log was compacted before it was tiered. Other replicas may then have more records.
+	Compacted bool `json:"compacted,omitempty"`
 }
 
 // Chunk is a run of whole batches with the offsets [Start, End): the unit of download.
@@ -41,6 +46,8 @@ type Chunk struct {
 	MaxTimestamp int64 `json:"maxTimestamp"`
 	// CRC32C also covers the base offsets and leader epochs, which the batches' own checksums omit.
 	CRC32C uint32 `json:"crc32c"`
+	// Digest is the log.Digest of the batches. Earlier releases wrote none.
+	Digest string `json:"digest,omitempty"`
 }
 
 // AbortedTxn is an aborted transaction. Last is the offset of its marker.
@@ -66,7 +73,11 @@ type segmentObject struct {
 
 // buildSegment reads s once to validate its batches and build the trailer.
 func buildSegment(s *log.Sealed) (*segmentObject, error) {
-	t := Trailer{Start: s.Start, End: s.End, Epochs: s.Epochs.Range(s.Start, s.End).Entries(), Producers: s.Producers}
+	t := Trailer{
+		Start: s.Start, End: s.End, Epochs: s.Epochs.Range(s.Start, s.End).Entries(), Producers: s.Producers,
+		Compacted: s.Compacted,
+	}
+	var digests []log.Digest // by chunk
 	for _, a := range s.Aborted {
 		t.Aborted = append(t.Aborted, AbortedTxn{a.ProducerID, a.FirstOffset, a.LastOffset})
 	}
@@ -74,7 +85,9 @@ func buildSegment(s *log.Sealed) (*segmentObject, error) {
 	err := s.Scan(func(b record.Batch) {
 		if n := len(t.Chunks); n == 0 || t.Chunks[n-1].Size >= chunkSize {
 			t.Chunks = append(t.Chunks, Chunk{Position: o.entry.Size, Start: b.BaseOffset(), MaxTimestamp: -1})
+			digests = append(digests, log.Digest{})
 		}
+		digests[len(digests)-1].Add(b)
 		c := &t.Chunks[len(t.Chunks)-1]
 		c.Size, c.End, c.MaxTimestamp = c.Size+int64(len(b)), b.NextOffset(), max(c.MaxTimestamp, b.MaxTimestamp())
 		c.CRC32C, o.body.CRC32C = crc32.Update(c.CRC32C, castagnoli, b), crc32.Update(o.body.CRC32C, castagnoli, b)
@@ -83,6 +96,9 @@ func buildSegment(s *log.Sealed) (*segmentObject, error) {
 	})
 	if err != nil {
 		return nil, err
+	}
+	for i := range t.Chunks {
+		t.Chunks[i].Digest = digests[i].String()
 	}
 	tail := Encode(t)
 	o.entry.TrailerSize = int64(len(tail))

@@ -46,6 +46,8 @@ type Snapshot struct {
 	ACLs        []*metadata.AccessControlEntryRecord  `json:"acls"`
 	Quotas      []*metadata.ClientQuotaRecord         `json:"quotas"`
 	Credentials []*metadata.UserScramCredentialRecord `json:"credentials"`
+	// OffsetParts is the number of offsets documents. It is 0 in the snapshots of earlier releases, which omit empty ones.
+	OffsetParts int `json:"offsetParts,omitempty"`
 }
 
 // ResourceConfig is the dynamic configuration of a resource.
@@ -90,7 +92,9 @@ type snapshotter struct {
 	m *Manager
 	o SnapshotOptions
 	// saved has a digest of each offsets document that is known to be stored, so that an idle group costs no request.
-	saved map[int32][sha256.Size]byte
+	// It is cleared at auditedAt, so that a document that has gone missing is written again.
+	saved     map[int32][sha256.Size]byte
+	auditedAt time.Time
 }
 
 // StartSnapshots writes this broker's part of the cluster snapshot periodically, while the cluster has a tiered topic.
@@ -133,6 +137,10 @@ func (s *snapshotter) round(ctx context.Context) error {
 	}
 	if err := s.m.writable(ctx); err != nil {
 		return err
+	}
+	if time.Since(s.auditedAt) >= s.m.o.OrphanInterval {
+		clear(s.saved)
+		s.auditedAt = time.Now()
 	}
 	incarnation := s.m.o.Settings(img).Incarnation
 	prefix := s.m.bucket.ClusterKey(fmt.Sprintf("%s%d-%s", snapshotsPrefix, incarnation, origin))
@@ -203,19 +211,16 @@ func (s *snapshotter) saveOffsets(ctx context.Context, img *metadata.Image, pref
 	return postponed
 }
 
-// save replaces a document unless it has the same content or a later writer. It creates no document for a nil list.
+// save replaces a document unless it is intact, and has the same content or a later writer.
 func (s *snapshotter) save(ctx context.Context, key string, order int64, content []byte) error {
 	for {
-		stored := snapshotPart{Content: []byte("null")}
+		var stored snapshotPart
 		version, err := s.m.bucket.Read(ctx, key, &stored)
-		if err != nil && !errors.Is(err, ErrNotFound) {
+		if err != nil && !damaged(err) {
 			return err
 		}
-		if stored.Order > order || bytes.Equal(stored.Content, content) {
+		if err == nil && (stored.Order > order || bytes.Equal(stored.Content, content)) {
 			return nil
-		}
-		if err := s.m.checkIncarnation(ctx); err != nil {
-			return err
 		}
 		_, err = s.m.bucket.Write(ctx, key, snapshotPart{order, s.m.o.Now().UnixMilli(), content}, version)
 		if !errors.Is(err, ErrConflict) {
@@ -226,6 +231,9 @@ func (s *snapshotter) save(ctx context.Context, key string, order int64, content
 
 func snapshotOf(img *metadata.Image, credentials bool) *Snapshot {
 	s := &Snapshot{}
+	if offsets, ok := img.Topic(kafka.GroupTopic); ok {
+		s.OffsetParts = offsets.NumPartitions()
+	}
 	for name, topic := range img.Topics().All() {
 		if name == kafka.GroupTopic || name == kafka.TransactionTopic || name == kafka.ShareTopic ||
 			name == kafka.EventTopic {
@@ -248,7 +256,9 @@ func snapshotOf(img *metadata.Image, credentials bool) *Snapshot {
 		values := img.Config(resource)
 		for name := range values {
 			def, known := config.LookupBroker(name)
-			if clusterWide && (name == metadata.IncarnationSetting || !credentials && (!known || def.Sensitive())) {
+			ofThisClusterOnly := name == metadata.IncarnationSetting || name == metadata.RetentionPauseSetting
+			secret := !credentials && (!known || def.Sensitive())
+			if clusterWide && (ofThisClusterOnly || secret) {
 				delete(values, name)
 			}
 		}
@@ -299,40 +309,60 @@ func (b Bucket) readPart(ctx context.Context, key string, v any) (int64, error) 
 	return part.Time, nil
 }
 
-// Snapshots returns the stored snapshots, newest first.
-func (b Bucket) Snapshots(ctx context.Context) (all []*Snapshot, err error) {
+// Snapshots returns the stored snapshots, newest first. It returns ErrCorrupt, with the readable ones, if the metadata of
+// one is corrupt.
+func (b Bucket) Snapshots(ctx context.Context) (all []*Snapshot, damage error) {
 	prefix := b.ClusterKey(snapshotsPrefix)
 	keys, err := b.keys(ctx, prefix)
 	if err != nil {
 		return nil, err
 	}
 	for _, key := range keys {
-		if name, ok := strings.CutSuffix(strings.TrimPrefix(key, prefix), metadataName); ok {
-			s := &Snapshot{Name: name}
-			if s.Time, err = b.readPart(ctx, key, s); err != nil {
-				return nil, err
-			}
+		name, ok := strings.CutSuffix(strings.TrimPrefix(key, prefix), metadataName)
+		if !ok {
+			continue
+		}
+		s := &Snapshot{Name: name}
+		if s.Time, err = b.readPart(ctx, key, s); err == nil {
 			all = append(all, s)
+		} else if damaged(err) {
+			damage = errors.Join(damage, err)
+		} else {
+			return nil, err
 		}
 	}
 	slices.SortFunc(all, func(a, b *Snapshot) int {
 		return cmp.Or(cmp.Compare(b.Incarnation, a.Incarnation), cmp.Compare(b.Time, a.Time))
 	})
-	return all, nil
+	return all, damage
 }
 
-// CommittedOffsets returns the committed offsets of a snapshot. Those of one group are adjacent.
+// CommittedOffsets returns the committed offsets of a snapshot. Those of one group are adjacent. If documents are
+// missing or corrupt, it returns ErrCorrupt with the offsets of the others.
 func (b Bucket) CommittedOffsets(ctx context.Context, s *Snapshot) (all []CommittedOffset, err error) {
-	keys, err := b.keys(ctx, b.ClusterKey(snapshotsPrefix+s.Name+offsetsPrefix))
+	prefix := b.ClusterKey(snapshotsPrefix + s.Name + offsetsPrefix)
+	keys, err := b.keys(ctx, prefix)
 	if err != nil {
 		return nil, err
 	}
+	var unreadable []string
+	for n := range s.OffsetParts {
+		if key := fmt.Sprint(prefix, n); !slices.Contains(keys, key) {
+			unreadable = append(unreadable, key)
+		}
+	}
 	for _, key := range keys {
 		var offsets []CommittedOffset
-		if _, err := b.readPart(ctx, key, &offsets); err != nil {
+		if _, err := b.readPart(ctx, key, &offsets); damaged(err) {
+			unreadable = append(unreadable, key)
+		} else if err != nil {
 			return nil, err
 		}
 		all = append(all, offsets...)
+	}
+	if len(unreadable) > 0 {
+		return all, fmt.Errorf("%w: snapshot %s lacks the committed offsets of some groups: %d of its documents, such as "+
+			"%s, are missing or corrupt", ErrCorrupt, s.Name, len(unreadable), unreadable[0])
 	}
 	return all, nil
 }

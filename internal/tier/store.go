@@ -53,6 +53,23 @@ type Store interface {
 	Delete(ctx context.Context, keys []string) error
 }
 
+// VersionedStore is a Store that checks every upload against its checksum, protects the stored bytes from then on, and
+// changes an object's version whenever it is replaced. Brokers then compare versions instead of downloading an object
+// before they delete their own copy. A directory offers no such protection.
+type VersionedStore interface {
+	Store
+	// Version returns the version of an object that is not empty, or ErrNotFound.
+	Version(ctx context.Context, key string) (Version, error)
+}
+
+// storedVersion returns the version of an object, or Absent if the store is no VersionedStore.
+func storedVersion(ctx context.Context, store Store, key string) (Version, error) {
+	if versioned, ok := store.(VersionedStore); ok {
+		return versioned.Version(ctx, key)
+	}
+	return Absent, nil
+}
+
 // Body is the content of an object. It may be read concurrently and more than once.
 type Body struct {
 	io.ReaderAt

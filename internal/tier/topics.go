@@ -13,7 +13,9 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -58,18 +60,15 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 	if first, ok := topic.Partition(0); ok {
 		want.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
 	}
-	if err := m.checkIncarnation(ctx); err != nil {
-		return err
-	}
 	for key := m.bucket.ClusterKey(topicsPrefix + id.String()); ; {
 		var have TopicDefinition
 		version, err := m.bucket.Read(ctx, key, &have)
-		if err != nil && !errors.Is(err, ErrNotFound) {
+		if err != nil && !damaged(err) {
 			return err
 		}
 		older := cmp.Or(cmp.Compare(have.Incarnation, want.Incarnation),
 			cmp.Compare(have.MetadataOffset, want.MetadataOffset)) < 0
-		if version == Absent || older && !have.sameAs(&want) {
+		if err != nil || (older && !have.sameAs(&want)) {
 			if _, err = m.bucket.Write(ctx, key, want, version); errors.Is(err, ErrConflict) {
 				continue
 			} else if err != nil {
@@ -81,8 +80,16 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 	}
 }
 
+// forgetDefinition makes the next defineTopic read the store.
+func (m *Manager) forgetDefinition(id kafka.UUID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.definitions, id)
+}
+
 // A topic's objects are deleted only after a broker has seen the topic disappear from its metadata. Absence from the
-// metadata is not enough: a cluster that lost all its disks has no topics, and must leave the store intact.
+// metadata is not enough: a cluster that lost all its disks has no topics, and must leave the store intact. The broker
+// writes a marker, and the objects stay until the grace period that starts with it has ended.
 
 // deletedSuffix marks the file that remembers a deleted topic across a restart while the store is down.
 const deletedSuffix = ".deleted-topic"
@@ -93,6 +100,10 @@ func (m *Manager) topicDeleted(id kafka.UUID) {
 	defer m.mu.Unlock()
 	delete(m.definitions, id)
 	m.deletions[id] = false
+	m.wakeDeletions()
+}
+
+func (m *Manager) wakeDeletions() {
 	select {
 	case m.deleted <- struct{}{}:
 	default:
@@ -124,11 +135,11 @@ func (m *Manager) deleteTopics() {
 		case <-m.deleted:
 		case <-timer.C:
 		}
-		err := m.purgeDeleted(m.rememberDeletions())
+		wait, err := m.purgeDeleted(m.rememberDeletions())
 		if pause := task.finished(err, ledger.Entry{}); err != nil {
 			timer.Reset(pause)
 		} else {
-			timer.Reset(m.o.OrphanInterval)
+			timer.Reset(wait)
 		}
 	}
 }
@@ -150,18 +161,16 @@ func (m *Manager) rememberDeletions() map[kafka.UUID]bool {
 	return queued
 }
 
-// purgeDeleted marks the queued topics as deleted in the store, then removes the objects of every marked topic.
-func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) error {
+// purgeDeleted marks the queued topics as deleted in the store, then removes the objects of every marked topic whose
+// grace period has ended. It returns how long to wait before the next call.
+func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, err error) {
 	ctx := m.ctx
-	if err := m.writable(ctx); err != nil {
-		return err
-	}
-	if err := m.checkIncarnation(ctx); err != nil {
-		return err
+	if !m.o.Active() {
+		return 0, errInactive
 	}
 	for id := range queued {
 		if err := m.markDeleted(ctx, id); err != nil {
-			return err
+			return 0, err
 		}
 		if err := m.o.FS.Remove(m.deletedFile(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			m.o.Logger.Warn("failed to remove the record of a deleted topic", "topicId", id, "error", err)
@@ -171,12 +180,80 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) error {
 		m.mu.Unlock()
 	}
 	marked, err := m.bucket.topicIDs(ctx, deletedPrefix)
+	if err != nil {
+		return 0, err
+	}
+	wait = m.o.OrphanInterval
+	var kept []log.Discarded
 	for _, id := range marked {
-		if _, exists := m.image.Load().TopicByID(id); !exists { // otherwise this broker's metadata lags
-			err = errors.Join(err, m.purge(ctx, id))
+		waiting, failure := m.applyMarker(ctx, id)
+		err = errors.Join(err, failure)
+		if waiting == nil {
+			continue
+		}
+		left := m.Settings().Grace.End(waiting.Time) - m.o.Now().UnixMilli()
+		wait = min(wait, saturate.Millis(max(left, 1)))
+		kept = append(kept, log.Discarded{
+			Topic: waiting.Name, Partition: -1, Bytes: -1, Time: waiting.Time, Cause: "the topic was deleted",
+			Requested: true, Dir: m.bucket.TopicPrefix(id),
+		})
+	}
+	m.mu.Lock()
+	m.kept = kept
+	m.mu.Unlock()
+	return wait, err
+}
+
+// applyMarker removes the objects of a marked topic if that is due. Until they are gone, it returns the marker.
+func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (*deletionMarker, error) {
+	key, marker := m.bucket.ClusterKey(deletedPrefix+id.String()), &deletionMarker{}
+	version, err := m.bucket.Read(ctx, key, marker)
+	if errors.Is(err, ErrCorrupt) { // the time of the deletion is lost, so the grace period starts again
+		marker = m.newMarker(id.String())
+		if err = m.writable(ctx); err == nil {
+			_, err = m.bucket.Write(ctx, key, marker, version)
 		}
 	}
-	return err
+	if errors.Is(err, ErrNotFound) {
+		return nil, nil // another broker has finished
+	} else if err != nil {
+		return nil, err
+	}
+	img := m.image.Load()
+	if _, exists := img.TopicByID(id); exists {
+		return nil, m.dropForeignMarker(ctx, key, marker, img)
+	}
+	if m.o.Now().UnixMilli() < m.Settings().Grace.End(marker.Time) {
+		return marker, nil
+	}
+	if err = m.mayDelete(ctx); err == nil {
+		err = m.purge(ctx, id)
+	}
+	if err != nil {
+		return marker, err
+	}
+	return nil, nil
+}
+
+// dropForeignMarker removes the marker of a topic that exists in img, unless img may only be lagging. A copy of this
+// cluster wrote it, or this cluster before it was restored from a backup. A restore would otherwise leave the topic out.
+func (m *Manager) dropForeignMarker(ctx context.Context, key string, marker *deletionMarker, img *metadata.Image) error {
+	ofEarlierIncarnation := marker.Incarnation < m.Settings().Incarnation
+	caughtUp := marker.MetadataOffset > 0 && marker.MetadataOffset <= img.Offset()
+	if !ofEarlierIncarnation && !caughtUp {
+		return nil
+	}
+	if err := m.writable(ctx); err != nil {
+		return err
+	}
+	return m.bucket.deleteKeys(ctx, []string{key})
+}
+
+func (m *Manager) newMarker(name string) *deletionMarker {
+	return &deletionMarker{
+		Incarnation: m.Settings().Incarnation, MetadataOffset: m.image.Load().Offset(), Time: m.o.Now().UnixMilli(),
+		Name: name,
+	}
 }
 
 // markDeleted writes a topic's deletion marker if the topic has anything in the store.
@@ -184,8 +261,9 @@ func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
 	if _, restored := m.image.Load().TopicByID(id); restored {
 		return nil
 	}
-	_, _, err := m.bucket.Store.Get(ctx, m.bucket.ClusterKey(topicsPrefix+id.String()))
-	if errors.Is(err, ErrNotFound) {
+	definition := TopicDefinition{Name: id.String()}
+	_, err := m.bucket.Read(ctx, m.bucket.ClusterKey(topicsPrefix+id.String()), &definition)
+	if damaged(err) {
 		// Another broker may have finished before this one's last upload arrived.
 		found := errors.New("found")
 		if err = m.bucket.Store.List(ctx, m.bucket.TopicPrefix(id), func(Object) error { return found }); err == nil {
@@ -197,10 +275,12 @@ func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
 	if err != nil {
 		return fmt.Errorf("look up deleted topic %s: %w", id, err)
 	}
-	marker := deletionMarker{m.Settings().Incarnation}
-	if _, err = m.bucket.Write(ctx, m.bucket.ClusterKey(deletedPrefix+id.String()), marker, Absent); errors.Is(err,
-		ErrConflict) {
-		return nil
+	if err := m.writable(ctx); err != nil {
+		return err
+	}
+	_, err = m.bucket.Write(ctx, m.bucket.ClusterKey(deletedPrefix+id.String()), m.newMarker(definition.Name), Absent)
+	if errors.Is(err, ErrConflict) {
+		return nil // another broker was first
 	}
 	return err
 }

@@ -1,10 +1,10 @@
 package tier
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -31,88 +31,134 @@ func (b Bucket) Verify(
 	ctx context.Context, p kafka.TopicIDPartition, data bool, progress func(bytes int64),
 ) (Verification, error) {
 	v := Verification{Problems: []string{}}
-	m, _, manifestErr := b.Manifest(ctx, p)
-	if manifestErr != nil && !damaged(manifestErr) {
-		return v, manifestErr
+	m, _, err := b.Manifest(ctx, p)
+	if errors.Is(err, ErrNotFound) {
+		v.Problems = append(v.Problems, err.Error()+"; a new partition gets it within a few seconds")
+		return v, nil
+	} else if damaged(err) {
+		v.Problems = append(v.Problems, err.Error())
+		return v, nil
+	} else if err != nil {
+		return v, err
 	}
 	// Listed after the manifest was read, so that every object that it references was complete.
-	prefix, sizes := b.Key(p, ""), map[string]int64{}
-	if err := b.Store.List(ctx, prefix, func(o Object) error {
-		sizes[strings.TrimPrefix(o.Key, prefix)] = o.Size
-		return nil
-	}); err != nil {
-		return v, fmt.Errorf("list %s: %w", prefix, err)
+	listed, err := b.list(ctx, p)
+	if err != nil {
+		return v, err
 	}
-	if manifestErr != nil {
-		// A new partition has no manifest until its leader's first round.
-		if _, created := sizes[manifestName]; errors.Is(manifestErr, ErrCorrupt) || !created && len(sizes) > 0 {
-			v.Problems = append(v.Problems, manifestErr.Error())
-		}
-		return v, nil
+	damage, referenced, err := b.findDamage(ctx, p, m, listed, data, progress)
+	if err != nil {
+		return v, err
 	}
-	delete(sizes, manifestName)
 	v.Start, v.End, v.Bytes = m.LogStart, m.End(), m.Size()
-
-	// note records a damaged object, unless retention or a new leader has released it since the manifest was read.
-	note := func(e Entry, cause error) error {
-		if !damaged(cause) {
-			return cause
-		}
-		if now, _, err := b.Manifest(ctx, p); err != nil || now.LogStart < e.End && e.Start < now.End() {
-			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: %v", e.Start, e.End-1, cause))
-		}
-		return nil
-	}
-	var entries []Entry
-	for _, page := range m.Pages {
-		delete(sizes, page.Object)
-		more, err := b.Page(ctx, p, page)
-		if err = note(page, err); err != nil {
-			return v, err
-		}
-		entries = append(entries, more...)
-	}
-	for _, e := range append(entries, m.Entries...) {
+	for _, e := range referenced.entries {
 		if e.Lost() {
 			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election or repair",
 				e.Start, e.End-1))
-			continue
+		} else {
+			v.Objects++
 		}
-		if err := note(e, b.verifyObject(ctx, p, e, sizes, data)); err != nil {
-			return v, err
-		}
-		delete(sizes, e.Object)
-		v.Objects++
-		progress(e.Size)
 	}
-	v.Unreferenced = len(sizes)
-	return v, nil
+	for name := range listed {
+		if name != manifestName && !referenced.objects[name] {
+			v.Unreferenced++
+		}
+	}
+	problems, err := b.problemsOf(ctx, p, m, listed, damage)
+	v.Problems = append(v.Problems, problems...)
+	return v, err
 }
 
-func damaged(err error) bool { return errors.Is(err, ErrNotFound) || errors.Is(err, ErrCorrupt) }
-
-func (b Bucket) verifyObject(
-	ctx context.Context, p kafka.TopicIDPartition, e Entry, sizes map[string]int64, data bool,
-) error {
-	key := b.Key(p, e.Object)
-	if size, ok := sizes[e.Object]; !ok {
-		return fmt.Errorf("%s: %w", key, ErrNotFound)
-	} else if want := e.Size + e.TrailerSize + 8; size != want {
-		return fmt.Errorf("%s: %w: has %d bytes, want %d", key, ErrCorrupt, size, want)
-	}
-	t, err := b.Trailer(ctx, p, e)
+// CheckObjects is the part of Verify that needs only a listing and the pages of m. It returns ErrCorrupt if objects are
+// missing or have the wrong size, or if m is an outdated copy.
+func (b Bucket) CheckObjects(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) error {
+	listed, err := b.list(ctx, p)
 	if err != nil {
 		return err
 	}
-	if t.Start != e.Start || t.End < e.End {
-		return fmt.Errorf("%s: %w: has offsets %d to %d", key, ErrCorrupt, t.Start, t.End-1)
+	referenced, err := b.contents(ctx, p, m)
+	if err != nil {
+		return err
 	}
-	for i := 0; data && i < len(t.Chunks); i++ {
-		if err := b.Chunk(ctx, p, e, t.Chunks[i], io.Discard); err != nil {
-			return err
+	damage, err := b.stillDamaged(ctx, p, m, m.Damaged)
+	if err != nil {
+		return err
+	}
+	damage = append(damage, referenced.listedDamage(b, p, listed)...)
+	problems, err := b.problemsOf(ctx, p, m, listed, damage)
+	if err != nil || len(problems) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %s", ErrCorrupt, problems[0])
+}
+
+// problemsOf describes the damage of m, and its being outdated, unless a leader has explained them by changing the
+// manifest since it was read.
+func (b Bucket) problemsOf(
+	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, listed listing, damage []Damage,
+) (problems []string, err error) {
+	if len(damage) == 0 && len(m.unreferencedTail(listed)) == 0 {
+		return nil, nil
+	}
+	now, _, err := b.Manifest(ctx, p)
+	if damaged(err) {
+		now = m
+	} else if err != nil {
+		return nil, err
+	}
+	for _, d := range damage {
+		if now.LogStart < d.To && d.From < now.End() {
+			problems = append(problems, d.Error())
 		}
 	}
-	return nil
+	if tail := now.unreferencedTail(listed); len(tail) > 0 {
+		problems = append(problems, fmt.Sprintf("%s is an outdated copy: it ends at offset %d, but %s was uploaded later",
+			b.Key(p, manifestName), now.End(), tail[len(tail)-1].name))
+	}
+	return problems, nil
+}
+
+// continuedBy reports whether an object may have been uploaded after m was written.
+func (m *Manifest) continuedBy(s segmentName) bool {
+	return s.start >= m.End() && s.uploader >= max(m.Owner.LeaderEpoch, m.KeepBelowEpoch) && len(m.Discarded) == 0
+}
+
+// unreferencedTail returns the objects that show m to be outdated. One that starts at its end may be an upload that was
+// not committed, but a leader uploads the next one only after a commit.
+func (m *Manifest) unreferencedTail(listed listing) []segmentName {
+	return slices.DeleteFunc(listed.segments(), func(s segmentName) bool {
+		released := slices.ContainsFunc(m.Pending, func(d Deletion) bool { return d.Object == s.name })
+		return !m.continuedBy(s) || s.start == m.End() || released
+	})
+}
+
+// findDamage checks every page and object of m. It downloads the records that m lists as damaged, and with data all.
+func (b Bucket) findDamage(
+	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, listed listing, data bool, progress func(bytes int64),
+) (damage []Damage, referenced contents, err error) {
+	if referenced, err = b.contents(ctx, p, m); err != nil {
+		return nil, referenced, err
+	}
+	damage = referenced.listedDamage(b, p, listed)
+	for _, e := range referenced.entries {
+		sameObject := func(d Damage) bool { return d.Object == e.Object }
+		if e.Lost() || slices.ContainsFunc(damage, sameObject) {
+			continue
+		}
+		var download offsetRange
+		if data || slices.ContainsFunc(m.Damaged, sameObject) {
+			download = e.offsets()
+		}
+		err := b.readEntry(ctx, p, e, download)
+		if found, ok := errors.AsType[*Damage](err); ok {
+			damage = append(damage, *found)
+		} else if err != nil {
+			return nil, referenced, err
+		}
+		progress(e.Size)
+	}
+	slices.SortFunc(damage, func(a, b Damage) int { return cmp.Compare(a.From, b.From) })
+	return damage, referenced, nil
 }
 
 // OpenTransaction is a transaction that has records below an offset, and its marker at or above it.

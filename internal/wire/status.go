@@ -39,6 +39,46 @@ type NodeStatus struct {
 	// OldTransactions lists led partitions with a transaction that has been idle for transaction.max.timeout.ms.
 	OldTransactions []kafka.TopicPartition `json:"oldTransactions,omitempty"`
 	DamagedSegments int                    `json:"damagedSegments,omitempty"`
+	// Damaged has the offsets of the first MaxListed damaged segments.
+	Damaged []DamagedRange `json:"damaged,omitempty"`
+	// Discarded has the first MaxListed sets of records that are kept for the grace period, on this broker's disks or in
+	// the store: first those whose removal nobody requested, then the newest. MoreDiscarded counts the others.
+	Discarded     []Discarded `json:"discarded,omitempty"`
+	MoreDiscarded int         `json:"moreDiscarded,omitempty"`
+	// RetentionPausedUntil is log.retention.paused.until.ms if that time has not come yet, and otherwise 0.
+	RetentionPausedUntil int64 `json:"retentionPausedUntil,omitempty"`
+}
+
+// MaxListed bounds the lists of a NodeStatus that grow with the number of partitions.
+const MaxListed = 1000
+
+// DamagedRange is the offsets [From, To) of a replica, which include all damaged batches of one segment.
+type DamagedRange struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	From      int64  `json:"from"`
+	To        int64  `json:"to"`
+	// Unrepaired is set if several attempts have found no other copy.
+	Unrepaired bool `json:"unrepaired,omitempty"`
+}
+
+// Discarded is the committed records [From, To) of a partition that were removed from its log, and are still kept.
+type Discarded struct {
+	Topic string `json:"topic"`
+	// Partition and Bytes are -1 for the objects of a whole topic, which have no offsets either.
+	Partition int32 `json:"partition"`
+	From      int64 `json:"from"`
+	To        int64 `json:"to"`
+	Bytes     int64 `json:"bytes"`
+	// Time is when they were removed, and Until when they will be deleted, in Unix ms.
+	Time  int64  `json:"timestamp"`
+	Until int64  `json:"keptUntil"`
+	Cause string `json:"cause"`
+	// Requested is set if a user asked for the removal, by deleting the topic or disabling its remote storage.
+	Requested bool `json:"requested"`
+	// Location is a directory of the broker or, with Remote, a key or a prefix in the store.
+	Remote   bool   `json:"remote"`
+	Location string `json:"location"`
 }
 
 // Certificate is a certificate in the key store or trust store of a listener.

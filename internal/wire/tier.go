@@ -28,6 +28,22 @@ type TierStatus struct {
 	Broker *TierBroker `json:"broker"`
 	// Partitions has the tiered partitions that the broker leads and the client may describe.
 	Partitions []TierPartition `json:"partitions"`
+	// Problems has what the broker's replicas have found, leaders or not, in the topics that the client may describe.
+	Problems []TierProblem `json:"problems,omitempty"`
+}
+
+// TierProblem is a range of offsets [From, To) of a remote log that needs an operator.
+type TierProblem struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	// Conflict is set if the replica has other records than the remote log. Otherwise objects are missing or corrupt.
+	Conflict bool  `json:"conflict"`
+	From     int64 `json:"from"`
+	To       int64 `json:"to"`
+	// LocalCopy is set if the replica still has some of these offsets on its disk.
+	LocalCopy bool `json:"localCopy"`
+	// Detail needs DESCRIBE on the cluster.
+	Detail string `json:"detail,omitempty"`
 }
 
 // TierBroker is the state of a broker's connection to the store.
@@ -39,6 +55,10 @@ type TierBroker struct {
 	Snapshot int64 `json:"snapshotTimestamp"`
 	// Error is why the store's probe or the last snapshot failed.
 	Error string `json:"error,omitempty"`
+	// SecondWriter describes another cluster with this cluster's ID that uses the store. Fenced is set if this broker
+	// changes nothing in the store because of it.
+	SecondWriter string `json:"secondWriter,omitempty"`
+	Fenced       bool   `json:"fenced,omitempty"`
 }
 
 // TierPartition is a leader's view of a tiered partition. Unknown offsets and times are -1.

@@ -73,7 +73,7 @@ var layers = []layer{
 	{"broker", "*", 0},
 	{"network", "wire ledger security security/authn config telemetry", 0},
 	{"server", "*", 0},
-	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn share quorum", 0},
+	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn share quorum tier", 0},
 	{"diagnose", "", 0},
 	{"consumer", "record diagnose", 0},
 	{"clientconfig", "config security/authn consumer", 0},

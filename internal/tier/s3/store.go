@@ -229,6 +229,22 @@ func (s *Store) GetRange(ctx context.Context, key string, position, length int64
 	return body, s.explain(err)
 }
 
+// Version implements tier.VersionedStore. It reads one byte, because the response to HEAD has no error document that
+// would tell a missing key from a wrong endpoint.
+func (s *Store) Version(ctx context.Context, key string) (tier.Version, error) {
+	var options minio.GetObjectOptions
+	if err := options.SetRange(0, 0); err != nil {
+		return tier.Absent, err
+	}
+	body, info, _, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, options)
+	if err != nil {
+		return tier.Absent, s.explain(err)
+	}
+	defer body.Close()
+	_, err = io.Copy(io.Discard, body) // so that the connection can be reused
+	return tier.Version(info.ETag), s.explain(err)
+}
+
 // List implements tier.Store.
 func (s *Store) List(ctx context.Context, prefix string, visit func(tier.Object) error) error {
 	options := minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true, FetchOwner: new(false)}

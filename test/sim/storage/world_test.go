@@ -564,7 +564,7 @@ func (w *world) delete(p *part) error {
 		return nil
 	}
 	p.deleting = true
-	if err := w.dirs.Delete(p.tp); err == nil {
+	if err := w.dirs.Delete(p.tp, log.Delete); err == nil {
 		p.deleted = true
 	}
 	return nil

@@ -1,0 +1,110 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// DiscardedRecords is the records that a cluster keeps for log.discarded.retention.ms.
+type DiscardedRecords struct {
+	// Items is sorted by topic, partition and time.
+	Items []DiscardedItem `json:"discarded"`
+	// More counts the items that brokers left out, beyond wire.MaxListed each.
+	More int `json:"more"`
+	// Missing lists why the result is incomplete.
+	Missing []error `json:"-"`
+}
+
+// DiscardedItem is one set of discarded records, and the broker that has or reported it.
+type DiscardedItem struct {
+	Broker int32 `json:"broker"`
+	wire.Discarded
+}
+
+// ListDiscarded asks every broker for the discarded records on its disks and in the remote store. It needs DESCRIBE on
+// the cluster, and lists only the topics that the client may describe.
+func ListDiscarded(ctx context.Context, client *kgo.Client) (DiscardedRecords, error) {
+	list := DiscardedRecords{Items: []DiscardedItem{}}
+	cluster, statuses, errs, err := askBrokers(ctx, client, requestNodeStatus)
+	if err != nil {
+		return list, err
+	}
+	remote := map[string]bool{} // every broker reports a deleted topic's objects
+	for i, b := range cluster.Brokers {
+		if errs[i] != nil {
+			what := fmt.Sprint("list the discarded records of broker ", b.NodeID)
+			list.Missing = append(list.Missing, describeTimeout(WrapError(what, errs[i])))
+		}
+		list.More += statuses[i].MoreDiscarded
+		for _, d := range statuses[i].Discarded {
+			if !d.Remote || !remote[d.Location] {
+				list.Items, remote[d.Location] = append(list.Items, DiscardedItem{b.NodeID, d}), d.Remote
+			}
+		}
+	}
+	if len(errs) > 0 && !slices.Contains(errs, nil) {
+		return list, list.Missing[0]
+	}
+	if err := checkNoneFenced(ctx, client); err != nil {
+		list.Missing = append(list.Missing, err)
+	}
+	slices.SortFunc(list.Items, func(a, b DiscardedItem) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition),
+			cmp.Compare(a.Time, b.Time))
+	})
+	return list, nil
+}
+
+func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status wire.NodeStatus, err error) {
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.UnknownTags.Set(wire.TagNodeStatus, []byte{1})
+	resp, err := req.RequestWith(ctx, broker)
+	if err != nil {
+		return status, err
+	}
+	field := wire.NodeStatusField(&resp.UnknownTags)
+	if field == nil {
+		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errors.New("only Stele's brokers keep them"))
+	}
+	if err := json.Unmarshal(field, &status); err != nil || !status.Denied {
+		return status, err
+	}
+	return status, kerr.ClusterAuthorizationFailed
+}
+
+// PurgeDiscarded lets the brokers delete the records that were discarded before a time in Unix ms. They do so in the
+// background. It needs ALTER_CONFIGS on the cluster.
+func PurgeDiscarded(ctx context.Context, client *kgo.Client, before int64) error {
+	return setConfig(ctx, client, metadata.ResourceBroker, "",
+		map[string]string{"log.discarded.purge.before.ms": strconv.FormatInt(before, 10)})
+}
+
+// ResumeRetention ends the pause of retention and compaction that follows a restore or a quorum recovery. It needs
+// ALTER_CONFIGS on the cluster.
+func ResumeRetention(ctx context.Context, client *kgo.Client) error {
+	return setConfig(ctx, client, metadata.ResourceBroker, "", map[string]string{metadata.RetentionPauseSetting: "0"})
+}
+
+// takeOverStore tells a cluster that it owns the store in an incarnation. If its settings may be older than the records
+// there, it pauses retention in the same step.
+func takeOverStore(ctx context.Context, client *kgo.Client, incarnation int64, pauseRetention bool) error {
+	values := map[string]string{metadata.IncarnationSetting: strconv.FormatInt(incarnation, 10)}
+	if pauseRetention {
+		values[metadata.RetentionPauseSetting] = strconv.FormatInt(time.Now().Add(metadata.RetentionPause).UnixMilli(), 10)
+	}
+	return setConfig(ctx, client, metadata.ResourceBroker, "", values)
+}

@@ -1,0 +1,221 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
+)
+
+func newDiscarded(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "discarded",
+		Short: "List and purge the removed records that are kept for a grace period",
+		Long: `Committed records that leave a log other than by retention, compaction, DeleteRecords or a
+reassignment are kept for log.discarded.retention.ms, one day by default: after a truncation, the
+replacement of a remote log, or the deletion of a topic. A disk that is short of space deletes them
+earlier. stele log dump --records prints them.`,
+		Example: `  stele discarded list
+  stele discarded purge --execute`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newDiscardedList(e), newDiscardedPurge(e))
+	return cmd
+}
+
+func newDiscardedList(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list [TOPIC]",
+		Short: "List the discarded records on all brokers and in the remote store",
+		Long: `Show how much is kept of each topic. With a topic, show each set of records and where it is: a
+directory on a broker, or a key in the remote store. Pass that to stele log dump --records; from an S3
+bucket, download the partition's objects first.`,
+		Example: "  stele discarded list\n  stele discarded list orders\n  stele discarded list --output json",
+		Args:    cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, topic []string) error {
+			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+				list, err := admin.ListDiscarded(ctx, client)
+				if err != nil {
+					return err
+				}
+				e.incomplete(list.Missing...)
+				if len(topic) == 0 {
+					return e.showDiscarded(list, "kept", discardedByTopic(list.Items))
+				}
+				list.Items = selectDiscarded(list.Items, func(d admin.DiscardedItem) bool { return d.Topic == topic[0] })
+				return e.showDiscarded(list, "kept", discardedInDetail(list.Items))
+			})
+		},
+	}
+}
+
+func newDiscardedPurge(e *env) *cobra.Command {
+	var olderThan time.Duration
+	var execute bool
+	cmd := &cobra.Command{
+		Use:   "purge",
+		Short: "Delete discarded records before their grace period ends",
+		Long: `Delete the discarded records of all topics, on all brokers and in the remote store. A broker that is
+down deletes its own when it returns. Without --execute the command only shows what would be deleted.
+It needs ALTER_CONFIGS on the cluster.`,
+		Example: "  stele discarded purge\n  stele discarded purge --older-than 1h --execute",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if olderThan < 0 {
+				return usagef("--older-than %v: expected a positive duration", olderThan)
+			}
+			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+				list, err := admin.ListDiscarded(ctx, client)
+				if err != nil {
+					return err
+				}
+				e.incomplete(list.Missing...)
+				limit := time.Now().Add(-olderThan).UnixMilli()
+				list.Items = selectDiscarded(list.Items, func(d admin.DiscardedItem) bool {
+					return olderThan == 0 || d.Time < limit
+				})
+				if !execute || len(list.Items) == 0 {
+					return e.showDiscarded(list, "kept, and --execute would delete them", discardedByTopic(list.Items))
+				}
+				// The times come from the brokers, so that a wrong clock here cannot purge what is discarded later.
+				newest := int64(0)
+				for _, d := range list.Items {
+					newest = max(newest, d.Time)
+				}
+				if err := admin.PurgeDiscarded(ctx, client, newest+1); err != nil {
+					return err
+				}
+				return e.showDiscarded(list, "being deleted", discardedByTopic(list.Items))
+			})
+		},
+	}
+	cmd.Flags().DurationVar(&olderThan, "older-than", 0, "only records that were discarded at least this long ago")
+	cmd.Flags().BoolVar(&execute, "execute", false, "delete the records")
+	return cmd
+}
+
+func selectDiscarded(items []admin.DiscardedItem, wanted func(admin.DiscardedItem) bool) []admin.DiscardedItem {
+	selected := []admin.DiscardedItem{}
+	for _, d := range items {
+		if wanted(d) {
+			selected = append(selected, d)
+		}
+	}
+	return selected
+}
+
+// showDiscarded prints the verdict, in which state says what becomes of the records, and then the table.
+func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) error {
+	if e.output == "json" {
+		return e.json(list)
+	}
+	if len(list.Items) == 0 {
+		e.printLine("No discarded records were found.")
+		return nil
+	}
+	topics := map[string]bool{}
+	for _, d := range list.Items {
+		topics[d.Topic] = true
+	}
+	e.printLine("Discarded records of %s are %s.", display.Plural(len(topics), "topic"), state)
+	if err := e.show(nil, t); err != nil {
+		return err
+	}
+	if list.More > 0 {
+		e.printLine("The brokers left out %d more.", list.More)
+	}
+	return nil
+}
+
+// discardedByTopic has a row for each run of items with the same topic, place and cause.
+func discardedByTopic(items []admin.DiscardedItem) table {
+	type key struct {
+		topic, cause string
+		remote       bool
+	}
+	type total struct {
+		partitions   map[int32]bool
+		bytes, until int64
+	}
+	var order []key
+	totals := map[key]*total{}
+	for _, d := range items {
+		k := key{d.Topic, d.Cause, d.Remote}
+		if totals[k] == nil {
+			order, totals[k] = append(order, k), &total{partitions: map[int32]bool{}, until: d.Until}
+		}
+		sum := totals[k]
+		sum.partitions[d.Partition], sum.bytes, sum.until = true, sum.bytes+d.Bytes, min(sum.until, d.Until)
+	}
+	t := table{header: []string{"TOPIC", "PARTITIONS", "PLACE", "SIZE", "DELETED IN", "CAUSE"}}
+	for _, k := range order {
+		sum, place := totals[k], "disks"
+		if k.remote {
+			place = "store"
+		}
+		partitions := fmt.Sprint(len(sum.partitions))
+		if sum.partitions[-1] {
+			partitions = "all"
+		}
+		t.add(k.topic, partitions, place, discardedSize(sum.bytes), timeLeft(sum.until), k.cause)
+	}
+	return t
+}
+
+func discardedInDetail(items []admin.DiscardedItem) table {
+	t := table{header: []string{"PARTITION", "OFFSETS", "SIZE", "DISCARDED", "DELETED IN", "PLACE", "LOCATION"}}
+	for _, d := range items {
+		partition, offsets, place := fmt.Sprint(d.Partition), offsetRange(d.From, d.To), fmt.Sprint("broker ", d.Broker)
+		if d.Partition < 0 {
+			partition, offsets = "all", "all"
+		}
+		if d.Remote {
+			place = "store"
+		}
+		t.add(partition, offsets, discardedSize(d.Bytes), age(d.Time), timeLeft(d.Until), place, d.Location)
+	}
+	return t
+}
+
+// discardedSize formats a size that is negative if it is unknown.
+func discardedSize(bytes int64) string {
+	if bytes < 0 {
+		return "?"
+	}
+	return display.Bytes(bytes)
+}
+
+// timeLeft formats the time until a timestamp in Unix ms.
+func timeLeft(timestamp int64) string {
+	return display.Duration(max(time.Until(time.UnixMilli(timestamp)).Round(time.Second), time.Second))
+}
+
+func newClusterResumeRetention(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "resume-retention",
+		Short: "End the pause of retention and compaction after a restore",
+		Long: `A restore or a quorum recovery can bring back retention.ms, retention.bytes and cleanup.policy as
+they were before a later change. Retention and compaction therefore delete nothing for a day. Check
+these settings of every topic, then run this command. It needs ALTER_CONFIGS on the cluster.`,
+		Example: "  stele topic describe orders\n  stele cluster resume-retention",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				if err := admin.ResumeRetention(ctx, client); err != nil {
+					return err
+				}
+				if e.output == "json" {
+					return e.json(map[string]bool{"retentionPaused": false})
+				}
+				e.printLine("Retention and compaction are running.")
+				return nil
+			})
+		},
+	}
+}

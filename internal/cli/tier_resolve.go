@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
+)
+
+func newTierResolve(e *env) *cobra.Command {
+	var store storeFlags
+	var keep string
+	cmd := &cobra.Command{
+		Use:   "resolve [TOPIC...]",
+		Short: "Decide a conflict between the cluster and its remote store",
+		Long: `After a rollback, or when a copy of the cluster uses the same store, the brokers and the store can
+have different records at the same offsets. The brokers then keep both, and stop uploading and
+deleting. Stop any other copy, and run this command on the cluster that should go on. Without
+--keep it only shows the conflict.
+
+  --keep local    each leader's log stays as it is. Remote records that it lacks are discarded, and
+                  kept for log.discarded.retention.ms. Topics limit this to their partitions.
+  --keep remote   a leader whose log ends before the remote log continues at the remote end. One that
+                  has accepted other records stays in conflict.
+
+Either choice fences every other cluster from the store for good. It needs ALTER_CONFIGS on the
+cluster.
+
+` + storeHelp,
+		Example: `  stele tier resolve
+  stele tier resolve --keep local
+  stele tier resolve orders --keep local`,
+		Args: cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, topics []string) error {
+			if keep != "" && keep != "local" && keep != "remote" {
+				return usagef("--keep %s: expected local or remote", keep)
+			}
+			bucket, err := e.openBucket(cmd, store)
+			if err != nil {
+				return err
+			}
+			client, d, err := e.connect(cmd.Flags())
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			progress := e.throttledProgress()
+			resolution, err := admin.PlanResolution(cmd.Context(), client, bucket, admin.ResolveOptions{
+				KeepLocal: keep == "local", Topics: topics,
+				Progress: func(done, total int) { progress("%d of %d manifests", done, total) },
+			})
+			if err != nil {
+				return d.Explain(err)
+			}
+			if keep != "" && resolution.Needed() {
+				if err := resolution.Run(cmd.Context()); err != nil {
+					return fmt.Errorf("the conflict is not resolved yet; run the command again: %w", d.Explain(err))
+				}
+			}
+			return e.showResolution(resolution, keep)
+		},
+	}
+	store.register(cmd)
+	cmd.Flags().StringVar(&keep, "keep", "", "whose records stay: local or remote (default: only show the conflict)")
+	return cmd
+}
+
+func (e *env) showResolution(r *admin.Resolution, keep string) error {
+	if e.output == "json" {
+		return e.json(struct {
+			*admin.Resolution
+			Kept string `json:"kept,omitempty"`
+		}{r, keep})
+	}
+	switch {
+	case !r.Needed():
+		e.printLine("The brokers report no conflict with the remote store.")
+		return nil
+	case keep == "":
+		e.printLine("The cluster is in conflict with its remote store. Nothing was changed.")
+	default:
+		e.printLine("This cluster now owns the store as incarnation %d, and the %s records stay.", r.Incarnation, keep)
+	}
+	if r.SecondWriter != "" {
+		e.printLine("%s", r.SecondWriter)
+	}
+	t := table{header: []string{"TOPIC", "PARTITION", "LOCAL END", "REMOTE END", "STATE"}}
+	uncompared := 0
+	for _, p := range r.Partitions {
+		switch {
+		case p.DiffersFrom >= 0:
+			t.add(p.Topic, p.Partition, p.LocalEnd, p.RemoteEnd, fmt.Sprint("differs from offset ", p.DiffersFrom))
+		case p.RemoteEnd > p.LocalEnd:
+			t.add(p.Topic, p.Partition, p.LocalEnd, p.RemoteEnd, "the remote log is longer")
+		default:
+			uncompared++
+		}
+	}
+	if uncompared < len(r.Partitions) {
+		if err := e.show(nil, t); err != nil {
+			return err
+		}
+	}
+	if uncompared > 0 {
+		e.printLine("In %s the remote log is no longer than the leader's, but may still have other records.",
+			display.Plural(uncompared, "partition"))
+	}
+	switch {
+	case keep == "":
+		e.printLine("Add --keep local or --keep remote to decide; --help explains them.")
+	case r.Fenced:
+		e.printLine("Retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`.")
+	default:
+		e.printLine("`stele discarded list` shows what the leaders have replaced.")
+	}
+	return nil
+}
