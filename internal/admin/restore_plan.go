@@ -133,7 +133,13 @@ func PlanRestore(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o 
 		return nil, fmt.Errorf("the cluster has remote.log.storage.incarnation=%d, but the store only %d: check the "+
 			"store's URL", current, stored)
 	}
-	if r.Incarnation, r.owner = stored, current == stored && current > 0; !r.owner {
+	steps, err := bucket.RestoredSteps(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.Incarnation = stored
+	r.owner = current == stored && current > 0 && !slices.Contains(steps, stepResolved)
+	if !r.owner {
 		r.Incarnation++
 	}
 	existing, err := kadm.NewClient(client).ListTopicsWithInternal(ctx)

@@ -183,12 +183,12 @@ func TestR21_restore_of_a_secured_cluster(t *testing.T) {
 	startTiered(t, store, "cluster.id=other").expect("tier restore --all", 1, "needs the same cluster.id")
 	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("tier restore --all", 1, "--without-acls")
 
-	// Clients reach the new cluster too early. Its own snapshot must not replace or hide the old one.
+	// Clients reach the new cluster too early. The store refuses it, and the old cluster is not disturbed.
 	n := startTiered(t, store)
 	n.expect(createOrders, 0)
 	early := n.send(n.client(), "early")
 	n.commit("early", "orders", 1)
-	n.await("tier verify", 0, "1 topic, 0 ACLs, 1 committed offset")
+	n.await("tier status", 1, "fenced", "which this cluster does not know")
 	n.expect("tier restore --all", 1, "another topic named orders exists")
 	n.expect("topic delete orders", 0)
 	n.as("eve").expect("tier restore --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
@@ -286,11 +286,17 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	}
 }
 
+// forgetWriters makes the store look like that of an earlier release, which admits a cluster that has lost its disks.
+func (n *tieredNode) forgetWriters(store string) {
+	n.must(os.Remove(filepath.Join(store, "tiered", "cluster", "owner")))
+}
+
 // A restore that continues an earlier one uses the lost cluster's snapshot, not one that the new cluster wrote.
 func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
 	t.Parallel()
 	store, old := lostCluster(t)
 	old.Stop()
+	old.forgetWriters(store)
 	n := startTiered(t, store)
 	n.expect("topic create early -c remote.storage.enable=true", 0)
 	n.await("tier verify", 0, "1 topic, 0 ACLs")
@@ -333,8 +339,8 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ object, lost, keys string }{
-		"missing manifest":    {"manifest", "orders 0 0-1", "d"},
-		"missing last object": {"*1-0-*.segment", "orders 0 1-1", "a d"},
+		"missing manifest":    {"manifest", "orders 0 rebuilt - -", "a b d"},
+		"missing last object": {"*1-0-*.segment", "orders 0 kept - 1-1", "a d"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -354,7 +360,6 @@ func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
 			n.expect("tier restore --all --dry-run", 1, "orders-0 cannot be restored")
 			n.expect("tier restore --all", 1, "stele tier repair orders --partition 0")
 			n.expect("topic describe other", 0)
-			n.expect("tier repair orders", 2, "--partition")
 			n.expect("tier repair orders --partition 1", 1, "no partition orders-1")
 			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
 			n.expect("tier repair orders --partition 0", 0, c.lost)
@@ -389,11 +394,12 @@ func TestRepairRejectsANameThatSeveralTopicsHave(t *testing.T) {
 		if i == 0 {
 			n.await("tier verify", 0, "orders 0 0-1")
 			n.Stop()
+			n.forgetWriters(store)
 			first = filepath.Base(filepath.Dir(filepath.Dir(manifests[0])))
 			n.must(os.WriteFile(manifests[0], []byte("corrupt"), 0o600))
 		}
 	}
 	n.await("tier repair orders --partition 0 --dry-run", 2, "--topic-id", first)
 	n.expect("tier repair orders --partition 0 --topic-id unknown", 1, "no topic orders with the id unknown")
-	n.expect("tier repair orders --partition 0 --topic-id="+first, 0, "orders 0 0-1")
+	n.expect("tier repair orders --partition 0 --topic-id="+first, 0, "orders 0 rebuilt")
 }

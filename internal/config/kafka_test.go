@@ -85,6 +85,8 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 				"console.remote.plaintext.enable", "console.schema.registry.url", "console.schema.registry.user.info",
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes",
 				"log.scrub.bytes.per.second", "log.scrub.interval.ms",
+				"log.discarded.retention.ms", "log.discarded.purge.before.ms", "log.retention.paused.until.ms",
+				"remote.log.leader.wait.ms",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
 				"http.security.protocol", "connection.authentication.timeout.ms", "java.security.auth.login.config",
 				"java.security.krb5.conf", "sasl.oauthbearer.header.urlencode",

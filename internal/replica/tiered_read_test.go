@@ -307,6 +307,7 @@ func TestR15_damaged_chunk(t *testing.T) {
 		record.Batch(data).SetPartitionLeaderEpoch(9)
 		c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(data)))
 		c.expectRecords(1, 0, "0-9:e0 56")
+		settle(time.Second) // the leader first looks for another copy
 		c.expectEvent(1, "reason=remote-object-damaged")
 	})
 }
@@ -319,6 +320,7 @@ func TestR20_missing_object(t *testing.T) {
 		c.must(c.bucket.Store.Delete(t.Context(), []string{key}))
 		c.expectRecords(1, 0, "0-9:e0 56")
 		c.expectRecords(1, 20, "20-29:e0")
+		settle(time.Second) // the leader first looks for another copy
 		c.expectEvent(1, key)
 		c.expectLog(1, 0, 30, 30)
 	})

@@ -16,11 +16,12 @@ import (
 
 const (
 	// tiering uses the root of node 1's disk as the store. Nodes share cluster.store instead if it is set.
-	tiering     = "remote.log.storage.system.enable=true remote.log.storage.url=file:/// "
-	quickRounds = "remote.log.manager.task.interval.ms=500 "
-	quickTier   = tiering + quickRounds
-	offloading  = quickTier + "log.local.retention.bytes=1 "
-	keptLocal   = quickTier + "log.local.retention.bytes=100000 log.local.retention.ms=3600000 "
+	tiering       = "remote.log.storage.system.enable=true remote.log.storage.url=file:/// "
+	quickRounds   = "remote.log.manager.task.interval.ms=500 "
+	quickTier     = tiering + quickRounds
+	quickDeletion = quickTier + "log.segment.delete.delay.ms=0 "
+	offloading    = quickTier + "log.local.retention.bytes=1 "
+	keptLocal     = quickTier + "log.local.retention.bytes=100000 log.local.retention.ms=3600000 "
 )
 
 var tierProbes = []probe{
@@ -34,12 +35,18 @@ var tierProbes = []probe{
 		return c.remoteSegments() > 0
 	}},
 	{"remote.log.copy.disable=true", quickTier, 1, not(uploads)},
-	{"remote.log.delete.on.disable=true", quickTier + "log.segment.delete.delay.ms=0", 1, func(c *cluster) bool {
-		if !uploads(c) || c.alter(kmsg.ConfigResourceTypeTopic, "t", "remote.storage.enable=false") != nil {
-			return false
-		}
-		advance(3)
-		return c.remoteSegments() == 0
+	{"remote.log.delete.on.disable=true", quickDeletion + "log.discarded.retention.ms=0", 1, deletesOnDisable},
+	{"log.discarded.retention.ms=0", quickDeletion + "remote.log.delete.on.disable=true", 1, deletesOnDisable},
+	{"log.discarded.purge.before.ms=9000000000000", quickDeletion + "remote.log.delete.on.disable=true", 1,
+		deletesOnDisable},
+	{"remote.log.leader.wait.ms=-1", quickTier, 1, func(c *cluster) bool {
+		uploads(c)
+		_, err := c.bucket().RaiseIncarnation(c.t.Context()) // the store no longer admits the node
+		c.must(err)
+		c.kill(1)
+		c.must(c.start(1))
+		advance(10)
+		return !c.has(2)
 	}},
 	{"local.retention.bytes=1", quickTier, 1, offloads},
 	{"local.retention.ms=1000", quickTier, 1, offloads},
@@ -160,4 +167,12 @@ func uploads(c *cluster) bool {
 // offloads reports whether the first segment is deleted locally and read from the store.
 func offloads(c *cluster) bool {
 	return uploads(c) && len(c.sizes("/data/t-0", ".log")) < 3 && c.has(0)
+}
+
+func deletesOnDisable(c *cluster) bool {
+	if !uploads(c) || c.alter(kmsg.ConfigResourceTypeTopic, "t", "remote.storage.enable=false") != nil {
+		return false
+	}
+	advance(3)
+	return c.remoteSegments() == 0
 }

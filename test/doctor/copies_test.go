@@ -1,0 +1,318 @@
+package doctor
+
+import (
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/doctor"
+	"github.com/stelelog/stele/test/harness"
+)
+
+// newTieredCluster returns a cluster with a directory as its store, in which uploads and deletions are quick.
+func newTieredCluster(t *testing.T, size int, settings ...string) (c *cluster, store string) {
+	store = t.TempDir()
+	return newCluster(t, size, append([]string{
+		"remote.log.storage.system.enable=true", "remote.log.storage.url=file://" + store,
+		"remote.log.manager.task.interval.ms=100", "remote.log.storage.snapshot.interval.ms=200",
+		"remote.log.manager.orphan.check.interval.ms=500", "log.segment.delete.delay.ms=0",
+		"log.initial.task.delay.ms=0", "log.retention.check.interval.ms=200",
+	}, settings...)...), store
+}
+
+const (
+	// smallSegments gives a segment about ten records of cluster.write.
+	smallSegments = " --config internal.segment.bytes=2000"
+	tiered        = smallSegments + " --config remote.storage.enable=true --config retention.ms=-1"
+	offloaded     = tiered + " --config local.retention.ms=500"
+)
+
+// values returns the values that write gives to count records.
+func values(label string, count int) (all []string) {
+	for i := range count {
+		all = append(all, fmt.Sprintf("%s-%d-%s", label, i, strings.Repeat(".", 100)))
+	}
+	return all
+}
+
+// write appends records to partition 0, one per batch.
+func (c *cluster) write(topic, label string, count int) {
+	c.t.Helper()
+	client, err := kgo.NewClient(kgo.SeedBrokers(c.bootstrap()...), kgo.DefaultProduceTopic(topic),
+		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.DisableIdempotentWrite(),
+		kgo.RecordDeliveryTimeout(waitTimeout))
+	c.must(err)
+	defer client.Close()
+	for _, value := range values(label, count) {
+		c.must(client.ProduceSync(c.t.Context(), kgo.StringRecord(value)).FirstErr())
+	}
+}
+
+// read returns the values of a topic, from its start to its end.
+func (c *cluster) read(topic string) ([]string, error) {
+	out, err := c.try("timeout 5 stele consume " + topic + " --from earliest --stop-at-end")
+	return strings.Fields(out), err
+}
+
+// reads waits until a topic has exactly these values.
+func (c *cluster) reads(topic string, parts ...[]string) {
+	c.t.Helper()
+	want := slices.Concat(parts...)
+	c.eventually(func() error {
+		if got, err := c.read(topic); err != nil || !slices.Equal(got, want) {
+			return fmt.Errorf("read %d records of %s, want %d as they were written: %v", len(got), topic, len(want), err)
+		}
+		return nil
+	})
+}
+
+// offloads waits until the leader of partition 0 has deleted its local records below an offset.
+func (c *cluster) offloads(topic string, offset int) {
+	c.t.Helper()
+	c.prints("stele tier status "+topic+" -o json", fmt.Sprintf(`"localLogStartOffset": %d,`, offset))
+}
+
+func (c *cluster) restart(id int) {
+	c.t.Helper()
+	c.must(c.nodes[id-1].Stop(waitTimeout))
+	c.start(id)
+	c.sh("stele doctor --in-sync --wait 1m")
+}
+
+// copyDisk stops node 1 to copy its directory, and starts it again.
+func (c *cluster) copyDisk() string {
+	c.t.Helper()
+	c.must(c.nodes[0].Stop(waitTimeout))
+	saved := c.t.TempDir()
+	c.must(os.CopyFS(saved, os.DirFS(c.nodes[0].dir)))
+	c.start(1)
+	c.sh("stele doctor --in-sync --wait 1m")
+	return saved
+}
+
+func (c *cluster) glob(pattern ...string) []string {
+	c.t.Helper()
+	paths, err := filepath.Glob(filepath.Join(pattern...))
+	if c.must(err); len(paths) == 0 {
+		c.t.Fatalf("no file matches %v", pattern)
+	}
+	return paths
+}
+
+func TestRollbackOfTheWholeNodeKeepsBothHistories(t *testing.T) {
+	c, store := newTieredCluster(t, 1)
+	c.sh("stele topic create orders" + offloaded)
+	c.write("orders", "base", 100)
+	saved := c.copyDisk()
+	c.write("orders", "old", 100)
+	c.restart(1)
+	c.offloads("orders", 200)
+
+	c.nodes[0].dir = saved
+	c.restart(1)
+	c.write("orders", "new", 150)
+	c.restart(1)
+	c.finds("second-writer", "which this cluster does not know")
+	c.reads("orders", values("base", 100), values("new", 150))
+
+	c.prints("stele tier resolve", "Nothing was changed")
+	c.sh("stele tier resolve --keep local")
+	c.offloads("orders", 250)
+	c.reads("orders", values("base", 100), values("new", 150))
+	c.finds("records-discarded retention-paused", "orders-0 offsets 100 to 199 in the remote store")
+	c.prints("stele discarded list orders", "100-199", ".replaced")
+	c.prints("stele log dump --records "+c.glob(store, "doctor/*/0/*.replaced")[0], `"old-0-`, `"old-99-`)
+	c.sh("stele discarded purge --execute; stele cluster resume-retention")
+	c.healthy()
+	c.retry("stele tier verify --data")
+}
+
+func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
+	for name, originalRestarted := range map[string]bool{"old copy": true, "copy of the running node": false} {
+		t.Run(name, func(t *testing.T) {
+			c, _ := newTieredCluster(t, 1)
+			c.sh("stele topic create orders" + offloaded + "; stele topic create events" + offloaded)
+			c.write("orders", "base", 30)
+			c.write("events", "base", 30)
+			c.offloads("orders", 30)
+			c.offloads("events", 30)
+			n := &node{client: harness.FreeAddr(t), controller: harness.FreeAddr(t), http: harness.FreeAddr(t)}
+			if originalRestarted {
+				n.dir = c.copyDisk()
+				c.prints("stele tier status -o json", `"remoteEndOffset": 30`)
+			} else {
+				n.dir = t.TempDir()
+				c.must(os.CopyFS(n.dir, os.DirFS(c.nodes[0].dir)))
+			}
+			clone := &cluster{t: t, nodes: []*node{n}, settings: c.settings}
+			t.Cleanup(n.Kill)
+			clone.start(1, "controller.quorum.voters=1@"+n.controller)
+			clone.retry("stele config set --all-brokers log.discarded.retention.ms=0")
+			clone.write("orders", "copy", 30)
+			clone.sh("stele topic delete events")
+
+			c.write("orders", "real", 20)
+			c.finds("second-writer", n.client)
+			clone.prints("stele doctor", "[second-writer]")
+			c.restart(1)
+			c.sh("stele tier resolve --keep local; stele cluster resume-retention")
+			c.offloads("orders", 50)
+			c.reads("orders", values("base", 30), values("real", 20))
+			c.reads("events", values("base", 30))
+			c.retry("stele tier verify orders events --data")
+		})
+	}
+}
+
+func TestMissingSegmentFileOfTheLeaderIsRepairedFromAFollower(t *testing.T) {
+	for name, segment := range map[string]int{"first": 0, "third": 2} {
+		t.Run(name, func(t *testing.T) {
+			c, _ := newTieredCluster(t, 3)
+			c.sh("stele topic create orders --replication-factor 3" + smallSegments)
+			c.assign("orders", 1, "1,2,3")
+			c.write("orders", "base", 60)
+			c.sh("stele doctor --in-sync --wait 1m")
+			c.must(c.nodes[0].Stop(waitTimeout))
+			file := c.glob(c.nodes[0].dir, "orders-0/*.log")[segment]
+			for _, path := range c.glob(strings.TrimSuffix(file, "log") + "*") {
+				c.must(os.Remove(path))
+			}
+			if out, err := c.try("stele log verify " + c.nodes[0].dir); err == nil {
+				t.Errorf("log verify passed, want it to name the gap: %s", out)
+			}
+			c.start(1)
+			c.sh("stele doctor --in-sync --wait 1m")
+			c.retry("stele partition elect orders-0")
+			c.sh("stele topic alter orders --config remote.storage.enable=true --config local.retention.ms=500")
+			c.offloads("orders", 60)
+			c.reads("orders", values("base", 60))
+		})
+	}
+}
+
+func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
+	c, _ := newTieredCluster(t, 1)
+	c.sh("stele topic create orders" + offloaded + "; stele topic alter orders --config retention.ms=500")
+	saved := c.copyDisk()
+	c.sh("stele topic alter orders --config retention.ms=-1")
+	c.write("orders", "kept", 50)
+	c.offloads("orders", 50)
+
+	n := c.nodes[0]
+	c.must(n.Stop(waitTimeout))
+	n.dir = saved
+	flags := strings.Join(harness.SetFlags(append(c.settings, "node.id=1",
+		"listeners=PLAINTEXT://"+n.client+",CONTROLLER://"+n.controller)...), " ") + " --data-dir " + saved
+	_, err := c.paste("stele quorum report " + flags + " > 1.json; stele quorum recover " + flags + " 1.json")
+	c.must(err)
+	c.start(1)
+	found := c.finds("retention-paused")
+	c.offloads("orders", 50)
+	c.reads("orders", values("kept", 50))
+	c.repairs(found)
+	c.reads("orders")
+}
+
+// Each file of a node and each object of its store is removed, emptied or changed in turn. All records must then be
+// readable, or doctor must name those that are not. SWEEP=all tries every case; by default a few are.
+func TestDamageToAnyOneFileIsRepairedOrNamed(t *testing.T) {
+	c, store := newTieredCluster(t, 1, "log.scrub.interval.ms=0")
+	c.sh("stele topic create plain" + smallSegments + "; stele topic create cold" + offloaded)
+	c.write("plain", "plain", 30)
+	c.write("cold", "cold", 30)
+	c.offloads("cold", 30)
+	c.sh("stele topic alter cold --config local.retention.ms=-1")
+	c.write("cold", "warm", 30)
+	c.retry("stele tier verify")
+	n := c.nodes[0]
+	c.must(n.Stop(waitTimeout))
+	original := t.TempDir()
+	c.must(os.CopyFS(filepath.Join(original, "node"), os.DirFS(n.dir)))
+	c.must(os.CopyFS(filepath.Join(original, "store"), os.DirFS(store)))
+	written := map[string][]string{
+		"plain": values("plain", 30), "cold": slices.Concat(values("cold", 30), values("warm", 30)),
+	}
+	sample := regexp.MustCompile(`plain-0/0+\.log$|/manifest$|/0{20}-.*\.segment$`)
+	c.must(fs.WalkDir(os.DirFS(original), ".", func(path string, entry fs.DirEntry, err error) error {
+		for _, how := range []string{"removed", "emptied", "changed"} {
+			wanted := os.Getenv("SWEEP") == "all" || (how == "removed" && sample.MatchString(path))
+			if err == nil && !entry.IsDir() && wanted {
+				t.Run(path+" "+how, func(t *testing.T) { survives(t, c.settings, original, path, how, written) })
+			}
+		}
+		return err
+	}))
+}
+
+func survives(t *testing.T, settings []string, original, path, how string, written map[string][]string) {
+	t.Parallel()
+	root := t.TempDir()
+	n := &node{dir: root + "/node", client: harness.FreeAddr(t), controller: harness.FreeAddr(t), http: harness.FreeAddr(t)}
+	c := &cluster{t: t, nodes: []*node{n}, settings: settings}
+	t.Cleanup(n.Kill)
+	c.must(os.CopyFS(root, os.DirFS(original)))
+	c.must(damageFile(filepath.Join(root, path), how))
+	c.start(1, "controller.quorum.voters=1@"+n.controller, "remote.log.storage.url=file://"+root+"/store")
+	if _, err := n.WaitReady(waitTimeout); err != nil {
+		// The node's identity and its metadata log cannot be rebuilt from its own disk.
+		irreplaceable := path == "node/meta.properties" || strings.Contains(path, "__cluster_metadata-0/")
+		if !irreplaceable || !strings.Contains(n.Log(), n.dir) {
+			t.Fatalf("the node did not start, or did not say which files are damaged: %v", err)
+		}
+		return
+	}
+	for topic, want := range written {
+		c.eventually(func() error { return c.readableOrNamed(topic, want) })
+	}
+}
+
+func damageFile(path, how string) error {
+	data, err := os.ReadFile(path)
+	switch {
+	case err != nil:
+		return err
+	case how == "removed":
+		return os.Remove(path)
+	case how == "emptied" || len(data) == 0:
+		return os.WriteFile(path, nil, 0o600)
+	}
+	data[len(data)/2] ^= 4
+	return os.WriteFile(path, data, 0o600)
+}
+
+// readableOrNamed checks that a consumer gets the written values in order, up to the first offset that doctor names.
+func (c *cluster) readableOrNamed(topic string, written []string) error {
+	got, err := c.read(topic)
+	if slices.Equal(got, written) {
+		return nil
+	}
+	if len(got) > len(written) || !slices.Equal(got, written[:len(got)]) {
+		c.t.Fatalf("a consumer of %s got %d records that skip or differ from the written ones", topic, len(got))
+	}
+	out, _ := c.try("stele doctor --output json")
+	var report doctor.Report
+	if err := json.Unmarshal([]byte(out), &report); err != nil {
+		return err
+	}
+	named := regexp.MustCompile(topic + `-0 offsets (\d+) to`)
+	for _, f := range report.Findings {
+		if f.Check == doctor.Leaderless && slices.Contains(f.Partitions, doctor.Partition{Topic: topic}) {
+			return nil // the damage keeps the only replica offline
+		}
+		for _, match := range named.FindAllStringSubmatch(strings.Join(f.Evidence, "\n"), -1) {
+			if match[1] == strconv.Itoa(len(got)) && f.Severity == doctor.Critical {
+				return nil
+			}
+		}
+	}
+	return fmt.Errorf("%s is readable only up to offset %d (%v), and doctor does not name that: %s", topic, len(got), err, out)
+}
