@@ -9,6 +9,8 @@ GOLANGCI_LINT ?= $(or $(call installed,golangci-lint),$(GO) run github.com/golan
 ACTIONLINT    ?= $(or $(call installed,actionlint),$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
 
 IMAGE         ?= localhost/stele:dev
+# Testcontainers modules take the tag for a version of Confluent Platform, and reject one that is not a number.
+COMPAT_IMAGE  ?= localhost/stele-compat:8.0.0
 IMAGE_BUILDER ?= $(or $(call installed,docker),$(call installed,podman),buildah)
 
 # All targets except race share one set of compiled packages. Vet runs once, in lint.
@@ -26,7 +28,7 @@ SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run test race lint vulncheck interop differential sim $(SIMULATORS) chaos
 .PHONY: mutants soak browser packaging bench bench-docs fuzz clean
-.PHONY: migration upgrade registry
+.PHONY: migration upgrade registry image-context image-compat
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -44,12 +46,21 @@ release: ## archives, deb and rpm packages and their checksums in bin/release; n
 	GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=remote.origin.url GIT_CONFIG_VALUE_0=https://github.com/stelelog/stele \
 		goreleaser release --clean --snapshot
 
-image: ## the container image localhost/stele:dev; needs Docker, Podman or Buildah; GOARCH=arm64 for another architecture
+image-context:
 	rm -rf bin/image
 	GOOS= GOARCH= $(GO) run ./deploy/assets bin/image
 	GOOS=linux $(GO) build -trimpath -ldflags '-s -w' -o bin/image/stele ./cmd/stele
-	BUILDAH_FORMAT=docker $(IMAGE_BUILDER) build --platform linux/$$($(GO) env GOARCH) --tag $(IMAGE) \
-		--file deploy/container/Dockerfile bin/image
+
+BUILD_IMAGE = BUILDAH_FORMAT=docker $(IMAGE_BUILDER) build --platform linux/$$($(GO) env GOARCH)
+
+image: image-context ## the container image localhost/stele:dev; needs Docker, Podman or Buildah; GOARCH=arm64 for another architecture
+	$(BUILD_IMAGE) --tag $(IMAGE) --file deploy/container/Dockerfile bin/image
+
+image-compat: image-context ## the image with Kafka's scripts, for Testcontainers; SHELLS=host pulls no base image
+	mkdir bin/image/shells
+	$(if $(filter host,$(SHELLS)),cp /bin/bash-static /bin/busybox bin/image/shells)
+	$(BUILD_IMAGE) --tag $(COMPAT_IMAGE) --build-arg SHELLS=$(or $(SHELLS),debian) \
+		--file deploy/container/compat.Dockerfile bin/image
 
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 	./bin/stele serve
@@ -112,9 +123,10 @@ sim-consumer:
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	MINUTES=$(MINUTES) test/chaos/run.sh
 
-packaging: ## install and run the deb, the image, the compose files and the Helm chart; needs root and micromamba
+packaging: ## install and run the deb, the images, the compose files and the Helm chart; needs root and micromamba
 	deploy/install-tools.sh
 	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging -timeout 1h -v -run '^TestPackaging' ./test/chaos
+	$(TEST) -tags packaging -timeout 30m -v ./test/testcontainers
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
 	$(GO) run ./test/mutants $(if $(TURN),-turn $(TURN)) $(MUTANT_FLAGS)

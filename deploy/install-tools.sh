@@ -8,7 +8,8 @@ if [ "${1:-}" = --path ]; then
 	echo "$prefix/bin"
 	exit
 fi
-packages=(buildah runc rpm systemd iproute2 nftables)
+packages=(buildah runc rpm systemd iproute2 nftables podman netavark aardvark-dns iptables bash-static busybox-static
+	maven npm python3-venv)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends \

@@ -1,6 +1,6 @@
 // Command assets writes the generated files of a release into a directory: manual pages in man, completion scripts in
-// completions, and the container image's file system without the binary in rootfs. The output depends only on the
-// source and on SOURCE_DATE_EPOCH.
+// completions, the container image's file system without the binary in rootfs, and what the compatible image adds to
+// that in compat. The output depends only on the source and on SOURCE_DATE_EPOCH.
 package main
 
 import (
@@ -26,6 +26,9 @@ func main() {
 }
 
 func write(dir string) error {
+	if err := os.RemoveAll(filepath.Join(dir, "compat")); err != nil { // links cannot be overwritten
+		return err
+	}
 	for _, name := range []string{
 		"man", "completions", "rootfs/etc/ssl/certs", "rootfs/etc/kafka/secrets", "rootfs/mnt/shared/config",
 		"rootfs/tmp", "data",
@@ -47,7 +50,40 @@ func write(dir string) error {
 		file("rootfs/etc/passwd", "stele:x:1000:1000:Stele:/var/lib/kafka/data:/sbin/nologin\n"),
 		file("rootfs/etc/group", "stele:x:1000:\n"),
 		file("rootfs/etc/ssl/certs/ca-certificates.crt", publicRoots()),
+		writeCompat(filepath.Join(dir, "compat")),
 	)
+}
+
+// compatScripts are the scripts of the compatible image, by path. Testcontainers modules call those of Confluent's image
+// one by one, and append to configure or empty ensure beforehand.
+var compatScripts = map[string]string{
+	"usr/libexec/stele-compat":         `exec stele compat "${0##*/}" "$@"`,
+	"etc/kafka/docker/run":             "exec stele compat launch",
+	"etc/confluent/docker/launch":      "exec stele compat launch",
+	"etc/confluent/docker/bash-config": "set -o errexit",
+	"etc/confluent/docker/configure":   "# Stele reads the KAFKA_ variables itself.",
+	"etc/confluent/docker/ensure":      "# Stele checks its directories itself.",
+	"etc/confluent/docker/run": `set -o errexit
+/etc/confluent/docker/configure
+/etc/confluent/docker/ensure
+exec /etc/confluent/docker/launch`,
+}
+
+// writeCompat writes the scripts, and links to the wrapper under the names that Apache's and Confluent's images use.
+func writeCompat(root string) (err error) {
+	create := func(name string, write func(path string) error) {
+		path := filepath.Join(root, name)
+		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o755), write(path))
+	}
+	for name, text := range compatScripts {
+		create(name, func(path string) error { return os.WriteFile(path, []byte("#!/bin/bash\n"+text+"\n"), 0o755) })
+	}
+	link := func(path string) error { return os.Symlink("/usr/libexec/stele-compat", path) }
+	for _, name := range cli.CompatScripts() {
+		create("opt/kafka/bin/"+name+".sh", link)
+		create("usr/bin/"+name, link)
+	}
+	return err
 }
 
 // publicRoots returns Mozilla's CA certificates, for S3 and OAuth servers. The build machine's would differ from build to

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,7 +37,8 @@ all topics.`,
 
 type migrateFlags struct {
 	migrate.Options
-	wait time.Duration
+	wait  time.Duration
+	files fileProblems // found on this node, to be shown with those of the cluster
 }
 
 func (f *migrateFlags) register(cmd *cobra.Command) {
@@ -53,18 +55,38 @@ func (f *migrateFlags) register(cmd *cobra.Command) {
 
 func newMigrateCheck(e *env) *cobra.Command {
 	var f migrateFlags
+	var o serveOptions
 	cmd := &cobra.Command{
 		Use:   "check",
 		Short: "List what blocks a live migration, and all its steps",
 		Long: `List what blocks a live migration of this cluster, and all its steps. It checks versions, feature
 levels, the quorum, plug-ins and other settings, tiered topics, replication factors and health.
-It changes nothing. The exit status is 1 unless the first step can be taken now.`,
+It changes nothing. The exit status is 1 unless the first step can be taken now.
+
+A cluster does not reveal its key stores and JVM options. To check those, run the command with
+--config on each node, as Kafka's user and with Kafka's environment (KAFKA_OPTS). It then contacts
+the cluster only if --bootstrap-server, --command-config or --profile is given too.`,
 		Example: `  stele migrate check --bootstrap-server kafka-1:9092
+  stele migrate check --config server.properties
   stele migrate check --to kafka --output json`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return e.migrate(cmd, f, true) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if o.configFile == "" {
+				return e.migrate(cmd, f, true)
+			}
+			if f.To != migrate.Stele {
+				return usagef("--config checks a node's files for Stele, so it cannot be combined with --to %s", f.To)
+			}
+			f.files = checkNodeFiles(o)
+			if slices.ContainsFunc([]string{"bootstrap-server", "command-config", "profile"}, cmd.Flags().Changed) {
+				return e.migrate(cmd, f, true)
+			}
+			return e.showFileProblems(f.files)
+		},
 	}
 	f.register(cmd)
+	cmd.Flags().StringVarP(&o.configFile, "config", "c", "",
+		"this node's server.properties, to check it, the files that it names and the JVM options")
 	return cmd
 }
 
@@ -147,6 +169,9 @@ func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 	if err != nil {
 		return d.Explain(err)
 	}
+	report.Blockers = append(report.Blockers, f.files.Blockers...)
+	report.Warnings = append(report.Warnings, f.files.Warnings...)
+	report.Safe = report.Safe && len(report.Blockers) == 0
 	for _, step := range report.Steps {
 		for i, t := range step.Tasks {
 			if strings.HasPrefix(t.Command, "stele cluster ") {
@@ -156,6 +181,9 @@ func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 	}
 	if err := e.showMigration(report, allSteps); err != nil {
 		return err
+	}
+	if allSteps && f.To == migrate.Stele && len(report.Steps) > 0 && !cmd.Flags().Changed("config") {
+		fmt.Fprintln(e.err, "note: to check key stores and JVM options, run `stele migrate check --config FILE` on each node")
 	}
 	if len(report.Blockers) > 0 {
 		return fmt.Errorf("the migration to %s has %s", f.To.Name(), display.Plural(len(report.Blockers), "blocker"))
@@ -222,14 +250,9 @@ func (e *env) showMigration(r migrate.Report, allSteps bool) error {
 		return err
 	}
 	e.printLine("")
-	problems := func(label string, all []migrate.Problem) {
-		for _, p := range all {
-			e.printLine("%-8s  %s  [%s]", label, p.Summary, p.Check)
-			e.printLine("          -> %s", p.Advice)
-		}
-	}
-	if problems("BLOCKER", r.Blockers); allSteps {
-		problems("WARNING", r.Warnings)
+	e.showMigrationProblems("BLOCKER", r.Blockers)
+	if allSteps {
+		e.showMigrationProblems("WARNING", r.Warnings)
 	}
 	for _, reason := range r.Waiting {
 		e.printLine("%-8s  %s", "WAIT", reason)
@@ -259,4 +282,11 @@ func (e *env) showMigration(r migrate.Report, allSteps bool) error {
 		e.printLine("%s left; the next one is safe now", display.Plural(len(r.Steps), "step"))
 	}
 	return nil
+}
+
+func (e *env) showMigrationProblems(label string, problems []migrate.Problem) {
+	for _, p := range problems {
+		e.printLine("%-8s  %s  [%s]", label, p.Summary, p.Check)
+		e.printLine("          -> %s", p.Advice)
+	}
 }

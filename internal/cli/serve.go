@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -22,6 +24,12 @@ type serveOptions struct {
 	dirGiven   bool // --data-dir was set explicitly
 	logFormat  string
 	logLevel   string
+
+	// The compatible image sets the remaining fields.
+
+	environ   []string // replaces the process's environment, unless it is nil
+	clusterID string   // see config.Sources.ClusterID
+	onReady   func(*config.Broker)
 }
 
 func newServe(e *env) *cobra.Command {
@@ -34,7 +42,8 @@ and 127.0.0.1:9093 (controller), and stores data in ./stele-data, which it forma
 
 Settings have Kafka's names. In order of precedence they come from --set, the environment
 (num.partitions is STELE_NUM_PARTITIONS), the --config file, and the defaults. With
-STELE_CONTAINER=true, as in the container image, the variables of the apache/kafka image work too.`,
+STELE_CONTAINER=true, as in the container image, the variables of the apache/kafka image work too,
+and STORAGE_FORMAT_ARGS holds options of stele storage format for the first start.`,
 		Example: `  stele serve
   stele serve --data-dir /var/lib/stele --set num.partitions=6
   stele serve --config server.properties
@@ -57,11 +66,20 @@ STELE_CONTAINER=true, as in the container image, the variables of the apache/kaf
 	return cmd
 }
 
-func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
+// sources returns the inputs of the configuration, except for the file.
+func (o serveOptions) sources() config.Sources {
 	sources := config.Sources{
-		Set: o.set, Env: os.Environ(), DataDir: o.dataDir, ReadFile: os.ReadFile,
-		Container: os.Getenv("STELE_CONTAINER") == "true",
+		Set: o.set, Env: o.environ, DataDir: o.dataDir, ReadFile: os.ReadFile, ClusterID: o.clusterID,
 	}
+	if sources.Env == nil {
+		sources.Env = os.Environ()
+	}
+	sources.Container = sources.Getenv("STELE_CONTAINER") == "true"
+	return sources
+}
+
+func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
+	sources := o.sources()
 	if sources.Container && !o.dirGiven {
 		sources.DataDir = ""
 	}
@@ -99,6 +117,14 @@ func setsQuorum(variable string) bool { return strings.Contains(variable, "_CONT
 
 // serve runs a node until ctx is done or the node fails.
 func (e *env) serve(ctx context.Context, o serveOptions) error {
+	var format kafkaFormatArgs
+	if sources := o.sources(); sources.Container {
+		var err error
+		if format, err = containerFormatArgs(sources.Getenv(formatVariable)); err != nil {
+			return err
+		}
+		o.clusterID, o.configFile = format.clusterID, cmp.Or(o.configFile, format.config)
+	}
 	c, warnings, err := o.parse()
 	if err != nil {
 		return err
@@ -116,7 +142,16 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	defer memory.Wait()
 	defer stopMemory()
 
-	return node.Run(ctx, c, logger, node.Options{
+	options := node.Options{
 		LogLevel: level, MemoryLimit: memoryLimit(), CollectGarbage: true, Profiles: profiles.Handler(),
-	})
+		Format: format.options,
+	}
+	if o.onReady != nil {
+		options.OnReady = func() { o.onReady(c) }
+	}
+	err = node.Run(ctx, c, logger, options)
+	if errors.Is(err, node.ErrFormatOptions) {
+		return usagef("%s: %w", formatVariable, err)
+	}
+	return err
 }

@@ -72,8 +72,7 @@ node. The exit status is 1 if a directory is unformatted or does not match the s
 func newStorageFormat(e *env) *cobra.Command {
 	var o serveOptions
 	var level int
-	var again, standalone bool
-	var credentials []string
+	var format formatFlags
 	cmd := &cobra.Command{
 		Use:   "format",
 		Short: "Format a node's directories before its first start",
@@ -81,52 +80,64 @@ func newStorageFormat(e *env) *cobra.Command {
 command to prepare them in advance, to bootstrap a dynamic quorum, or to choose an older
 metadata.version. The cluster ID is cluster.id; if that is unset, a single voter generates one.
 
+A dynamic quorum begins with one voter (--standalone), or with several: give each of them the same
+--initial-controllers, and start them all. These options are those of kafka-storage.sh.
+
 --add-scram creates the first SCRAM users, such as the one with which brokers connect to each
 other. Give every controller the same users: the first active one creates them.`,
 		Example: `  stele storage format --data-dir /var/lib/stele
   stele storage format --config server.properties --set cluster.id=orders --standalone
+  stele storage format --config server.properties --set cluster.id=orders \
+    --initial-controllers 1@a:9093:JEXY6aqzQY-32P5TStzaFg,2@b:9093:MvDxzVmcRsaTz33bUuRU6A
   stele storage format --data-dir /var/lib/stele --metadata-version 25
   stele storage format --config server.properties --add-scram 'SCRAM-SHA-256=[name=admin,password=secret]'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.dirGiven = cmd.Flags().Changed("data-dir")
-			c, _, err := o.parse()
-			if err != nil {
-				return err
-			}
 			if !metadata.Level(level).Supported() {
 				return usagef("--metadata-version %d: supported levels are %d to %d", level, metadata.LevelMin,
 					metadata.LevelLatest)
 			}
-			formatted, cluster, err := node.Format(c, node.FormatOptions{
-				MetadataVersion: metadata.Level(level), IgnoreFormatted: again, Standalone: standalone,
-				ScramCredentials: credentials,
-			})
-			if errors.Is(err, node.ErrFormatOptions) {
-				return usageError{err}
+			if format.release != "" && cmd.Flags().Changed("metadata-version") {
+				return usagef("--metadata-version and --release-version cannot be combined")
 			}
+			format.MetadataVersion = metadata.Level(level)
+			options, err := format.options()
 			if err != nil {
 				return err
 			}
-			if len(credentials) > 0 && (!c.HasRole("controller") || !slices.Contains(formatted, c.MetadataDir())) {
-				fmt.Fprintln(e.err, "warning: --add-scram applies only when a controller's metadata directory is formatted")
-			}
-			if e.output == "json" {
-				return e.json(map[string]any{"cluster": cluster, "node": c.Int("node.id"), "formatted": formatted})
-			}
-			for _, dir := range formatted {
-				e.printLine("formatted %s for node %d of cluster %s", dir, c.Int("node.id"), cluster)
-			}
-			return nil
+			return e.formatStorage(o, options)
 		},
 	}
 	o.nodeFlags(cmd)
 	cmd.Flags().IntVar(&level, "metadata-version", int(metadata.LevelLatest),
-		"metadata.version level of the new cluster; single voter only")
-	cmd.Flags().BoolVar(&standalone, "standalone", false,
-		"make this node the only initial voter of a dynamic quorum; use on one node only")
-	cmd.Flags().StringArrayVarP(&credentials, "add-scram", "S", nil,
-		"initial SCRAM user, as SCRAM-SHA-256=[name=USER,password=PASSWORD]; may be repeated")
-	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed if the directories are already formatted")
+		"metadata.version level of the new cluster; not for several static voters")
+	format.register(cmd.Flags())
 	return cmd
+}
+
+// formatStorage formats the directories of the node that o describes, and prints the result.
+func (e *env) formatStorage(o serveOptions, options node.FormatOptions) error {
+	c, _, err := o.parse()
+	if err != nil {
+		return err
+	}
+	formatted, cluster, err := node.Format(c, options)
+	if errors.Is(err, node.ErrFormatOptions) {
+		return usageError{err}
+	}
+	if err != nil {
+		return err
+	}
+	formatsQuorum := c.HasRole("controller") && slices.Contains(formatted, c.MetadataDir())
+	if len(options.ScramCredentials) > 0 && !formatsQuorum {
+		fmt.Fprintln(e.err, "warning: --add-scram applies only when a controller's metadata directory is formatted")
+	}
+	if e.output == "json" {
+		return e.json(map[string]any{"cluster": cluster, "node": c.Int("node.id"), "formatted": formatted})
+	}
+	for _, dir := range formatted {
+		e.printLine("formatted %s for node %d of cluster %s", dir, c.Int("node.id"), cluster)
+	}
+	return nil
 }

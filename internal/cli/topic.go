@@ -292,17 +292,9 @@ func newTopicAlter(e *env) *cobra.Command {
 					}
 				}
 				if partitions > 0 {
-					adm := kadm.NewClient(client)
-					results, err := adm.UpdatePartitions(ctx, partitions, topic)
-					if err != nil {
-						return admin.WrapError("alter topic "+topic, err)
+					if err := addPartitions(ctx, kadm.NewClient(client), []string{topic}, partitions); err != nil {
+						return err
 					}
-					for _, result := range results {
-						if result.Err != nil {
-							return admin.WrapError("alter topic "+topic, result.Err, result.ErrMessage)
-						}
-					}
-					admin.AwaitPartitions(ctx, adm, map[string]int{topic: partitions})
 				}
 				return e.done("altered", topic)
 			})
@@ -313,6 +305,23 @@ func newTopicAlter(e *env) *cobra.Command {
 	cmd.Flags().StringArrayVar(&removals, "delete-config", nil, "configuration to remove, by name; may be repeated")
 	cmd.Flags().BoolVar(&force, "force", false, forceInternalUsage)
 	return cmd
+}
+
+// addPartitions grows topics to a total number of partitions, and waits until those are known.
+func addPartitions(ctx context.Context, adm *kadm.Client, topics []string, total int) error {
+	results, err := adm.UpdatePartitions(ctx, total, topics...)
+	if err != nil {
+		return admin.WrapError("alter topic "+strings.Join(topics, ", "), err)
+	}
+	wanted := map[string]int{}
+	for _, result := range results.Sorted() {
+		if result.Err != nil {
+			return admin.WrapError("alter topic "+result.Topic, result.Err, result.ErrMessage)
+		}
+		wanted[result.Topic] = total
+	}
+	admin.AwaitPartitions(ctx, adm, wanted)
+	return nil
 }
 
 // internalTopicContent describes the state that is lost with each internal topic.

@@ -38,7 +38,7 @@ var coreDefs = []Def{
 	{Name: "num.io.threads", Type: Int, Default: new("8"), Check: atLeast(1), Scope: ClusterWide, Support: jvmTuning, Doc: "Number of request handler threads in Kafka."},
 	{Name: "num.network.threads", Type: Int, Default: new("3"), Check: atLeast(1), Scope: ClusterWide, Support: jvmTuning, Doc: "Number of network threads in Kafka."},
 	{Name: "process.roles", Type: List, Default: new("broker,controller"), Check: oneOf("broker", "controller"), Doc: "Roles of this node: broker, controller, or both. Stele's default is both."},
-	{Name: "queued.max.request.bytes", Type: Long, Default: new("-1"), Check: eitherOrBetween(-1, 1, 1<<40), Doc: "Size of the memory budgets for receiving, decoding and handling requests and for sending responses; -1 means 64 MiB, or a sixteenth of the process's memory limit if that is less."},
+	{Name: "queued.max.request.bytes", Type: Long, Default: new("-1"), Check: atMost(1 << 40), Doc: "Size of the memory budgets for receiving, decoding and handling requests and for sending responses; -1 means 64 MiB, or a sixteenth of the process's memory limit if that is less."},
 	{Name: "queued.max.requests", Type: Int, Default: new("500"), Check: atLeast(1), Support: jvmTuning, Doc: "Request queue size at which Kafka stops reading from connections."},
 	{Name: "request.timeout.ms", Type: Int, Default: new("30000"), Check: atLeast(1), Doc: "Timeout for requests that this node sends."},
 	{Name: "unclean.leader.election.enable", Type: Boolean, Default: new("false"), Scope: ClusterWide, Doc: "Default of the topic setting unclean.leader.election.enable."},
@@ -50,7 +50,7 @@ var coreDefs = []Def{
 // listenerDefs are the settings of listeners and sockets.
 var listenerDefs = []Def{
 	{Name: "advertised.listeners", Type: List, Doc: "Endpoints advertised to clients and other nodes. Defaults to listeners."},
-	{Name: "connections.max.idle.ms", Type: Long, Default: new("600000"), Check: positiveOrUnset, Doc: "Idle time after which a connection is closed."},
+	{Name: "connections.max.idle.ms", Type: Long, Default: new("600000"), Check: notZero, Doc: "Idle time after which a connection is closed."},
 	{Name: "control.plane.listener.name", Type: String, Internal: true, Support: unsupported("it applies only to ZooKeeper clusters"), Doc: "Listener for controller requests in ZooKeeper mode."},
 	{Name: "inter.broker.listener.name", Type: String, Doc: "Listener for inter-broker traffic."},
 	{Name: "listener.security.protocol.map", Type: String, Default: new("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"), Doc: "Security protocol of each listener name."},

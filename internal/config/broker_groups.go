@@ -9,7 +9,7 @@ var groupCoordinatorDefs = []Def{
 	{Name: "group.consumer.max.heartbeat.interval.ms", Type: Int, Default: new("15000"), Check: atLeast(1), Doc: "Maximum value of the group setting consumer.heartbeat.interval.ms."},
 	{Name: "group.consumer.max.session.timeout.ms", Type: Int, Default: new("60000"), Check: atLeast(1), Doc: "Maximum value of the group setting consumer.session.timeout.ms."},
 	{Name: "group.consumer.max.size", Type: Int, Default: new(maxInt), Check: atLeast(1), Doc: "Maximum number of members in a consumer group."},
-	{Name: "group.consumer.migration.policy", Type: String, Default: new("bidirectional"), Check: oneOf("bidirectional", "upgrade", "downgrade", "disabled"), Doc: "Whether groups may move between the classic and the consumer protocol."},
+	{Name: "group.consumer.migration.policy", Type: String, Default: new("bidirectional"), Check: anyCase("bidirectional", "upgrade", "downgrade", "disabled"), Doc: "Whether groups may move between the classic and the consumer protocol."},
 	{Name: "group.consumer.min.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Doc: "Minimum value of the group setting consumer.heartbeat.interval.ms."},
 	{Name: "group.consumer.min.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Doc: "Minimum value of the group setting consumer.session.timeout.ms."},
 	{Name: "group.consumer.regex.refresh.interval.ms", Internal: true, Type: Int, Default: new("600000"), Check: atLeast(10000), Doc: "Interval between refreshes of regular expression subscriptions."},

@@ -43,7 +43,7 @@ var authenticationDefs = []Def{
 var tlsDefs = []Def{
 	{Name: "ssl.allow.dn.changes", Type: Boolean, Default: new("false"), Doc: "Allow a reloaded certificate to have another subject."},
 	{Name: "ssl.allow.san.changes", Type: Boolean, Default: new("false"), Doc: "Allow a reloaded certificate to lack subject alternative names that the previous one had."},
-	{Name: "ssl.cipher.suites", Type: List, Default: new(""), Scope: PerBroker, Doc: "Enabled cipher suites; empty for those with ECDHE and AEAD. TLS 1.3 requires TLS_AES_128_GCM_SHA256."},
+	{Name: "ssl.cipher.suites", Type: List, Default: new(""), Scope: PerBroker, Doc: "Enabled cipher suites; empty for those with ECDHE and AEAD. Without TLS_AES_128_GCM_SHA256, most peers are limited to TLS 1.2."},
 	{Name: "ssl.client.auth", Type: String, Default: new("none"), Check: anyCase("required", "requested", "none"), Scope: PerBroker, Doc: "Whether clients must present a certificate. On SASL_SSL and HTTP listeners it applies only with the listener prefix."},
 	{Name: "ssl.enabled.protocols", Type: List, Default: new("TLSv1.2,TLSv1.3"), Scope: PerBroker, Doc: "Enabled TLS versions. Versions before TLSv1.2 are never enabled."},
 	{Name: "ssl.endpoint.identification.algorithm", Type: String, Default: new("https"), Check: anyCase("https", ""), Scope: PerBroker, Doc: "https verifies the host names of the nodes that this node connects to; empty disables that."},
@@ -61,7 +61,7 @@ var tlsDefs = []Def{
 	{Name: "ssl.secure.random.implementation", Type: String, Scope: PerBroker, Support: javaCrypto, Doc: "Java source of randomness."},
 	{Name: "ssl.trustmanager.algorithm", Type: String, Default: new("PKIX"), Scope: PerBroker, Support: javaCrypto, Doc: "Java trust manager."},
 	{Name: "ssl.truststore.certificates", Type: Password, Scope: PerBroker, Doc: "Trusted certificates in PEM form, instead of ssl.truststore.location."},
-	{Name: "ssl.truststore.location", Type: String, Scope: PerBroker, Doc: "File with trusted certificates; without any, those of the operating system. It is reloaded when it changes."},
+	{Name: "ssl.truststore.location", Type: String, Scope: PerBroker, Doc: "File with trusted certificates; without any, those of -Djavax.net.ssl.trustStore in KAFKA_OPTS, or else of the operating system. It is reloaded when it changes."},
 	{Name: "ssl.truststore.password", Type: Password, Scope: PerBroker, Doc: "Password of a JKS or PKCS12 trust store."},
 	{Name: "ssl.truststore.type", Type: String, Default: new("JKS"), Check: storeTypes, Scope: PerBroker, Doc: "Format of the trust store file. As in Java, JKS and PKCS12 each read both formats."},
 }

@@ -48,15 +48,18 @@ var addressLimits = Check{"a list of IP address:count", func(v any) bool {
 func parseAddressLimits(text string) (map[string]int, bool) {
 	limits := map[string]int{}
 	for _, part := range SplitList(text) {
+		if part == "" { // Kafka allows a trailing comma here
+			continue
+		}
 		colon := strings.LastIndexByte(part, ':')
 		if colon < 0 {
 			return nil, false
 		}
-		addr, err := netip.ParseAddr(strings.Trim(part[:colon], "[]"))
+		addr, err := netip.ParseAddr(strings.Trim(part[:colon], "[] "))
 		if err != nil {
 			return nil, false
 		}
-		limit, err := strconv.ParseInt(part[colon+1:], 10, 32)
+		limit, err := strconv.ParseInt(strings.TrimSpace(part[colon+1:]), 10, 32)
 		if err != nil || limit < 0 {
 			return nil, false
 		}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"path"
@@ -23,9 +24,8 @@ const (
 // a volume is mounted there.
 var kafkaDataDirs = []string{"/tmp/kraft-combined-logs", "/tmp/kafka-logs"}
 
-// jvmVariables configure the JVM and its logging, and are not settings.
-var jvmVariables = regexp.MustCompile(
-	`^KAFKA_(VERSION|(HEAP|JVM_PERFORMANCE|GC_LOG)_OPTS|JMX_(OPTS|HOSTNAME|PORT)|(TOOLS_)?LOG4J_.*)$`)
+// jvmVariables configure the JVM and its logging, and are not settings. See also optionVariables.
+var jvmVariables = regexp.MustCompile(`^KAFKA_(VERSION|JMX_(HOSTNAME|PORT)|(TOOLS_)?LOG4J_.*)$`)
 
 // secretVariables name a file in containerSecrets. The setting gets its path, or for a password its content.
 var secretVariables = map[string]string{
@@ -44,7 +44,7 @@ func (b *Broker) readContainerEnv(src Sources) (warnings []Warning, err error) {
 		switch {
 		case variable == "CLUSTER_ID":
 			name = "cluster.id"
-		case !strings.HasPrefix(variable, "KAFKA_") || variable == "KAFKA_OPTS":
+		case !strings.HasPrefix(variable, "KAFKA_") || slices.Contains(optionVariables, variable):
 			continue
 		case jvmVariables.MatchString(variable):
 			warnings = append(warnings, Warning{"environment", variable, "ignored: there is no JVM"})
@@ -88,7 +88,6 @@ func (b *Broker) setContainerDefaults(src Sources) {
 		set("listeners", "PLAINTEXT://:9092,CONTROLLER://127.0.0.1:9093")
 		set("advertised.listeners", "PLAINTEXT://localhost:9092")
 	}
-	set("cluster.id", containerClusterID)
 	set("http.listen", ":9644")
 	for _, dir := range kafkaDataDirs {
 		if _, err := src.ReadFile(dir); !errors.Is(err, fs.ErrNotExist) {
@@ -96,4 +95,10 @@ func (b *Broker) setContainerDefaults(src Sources) {
 		}
 	}
 	set("log.dirs", containerData, "log.dir")
+	// A directory that was formatted with another ID, such as a random one, keeps it.
+	if dirs := b.LogDirs(); len(dirs) > 0 {
+		if _, err := src.ReadFile(path.Join(b.MetadataDir(), "meta.properties")); err != nil {
+			set("cluster.id", cmp.Or(src.ClusterID, containerClusterID))
+		}
+	}
 }

@@ -75,3 +75,12 @@ func TestContainerReportsVariablesWithoutEffect(t *testing.T) {
 		t.Error("a KAFKA_ variable took effect outside a container")
 	}
 }
+
+func TestJVMOptionsAreReportedOrStopTheStart(t *testing.T) {
+	if _, warnings, err := Parse(Sources{Env: []string{"KAFKA_OPTS=-javaagent:a.jar -Dx=y"}}); len(warnings) != 2 {
+		t.Errorf("expected two warnings, got %v, %v", warnings, err)
+	}
+	if _, _, err := Parse(Sources{Env: []string{"KAFKA_JMX_OPTS=-Djava.security.properties=f"}}); err == nil {
+		t.Error("expected an error for an option that affects security")
+	}
+}

@@ -80,7 +80,8 @@ type Def struct {
 	Alternates []Alternate
 }
 
-// Alternate is a synonym of a setting. Its value is multiplied by Factor to convert units; 0 means no conversion.
+// Alternate is a synonym of a setting. Its value is multiplied by Factor to convert units, and a negative
+// value becomes -1. A Factor of 0 means no conversion.
 type Alternate struct {
 	Name   string
 	Factor int64
@@ -106,6 +107,10 @@ func atLeast(min int64) Check {
 		}
 		return true
 	}}
+}
+
+func atMost(max int64) Check {
+	return Check{fmt.Sprintf("[...,%d]", max), func(v any) bool { return v.(int64) <= max }}
 }
 
 func between(min, max int64) Check {
@@ -153,6 +158,14 @@ const (
 
 var positiveOrUnset = Check{"-1 or [1,...]", func(v any) bool { n := v.(int64); return n == -1 || n >= 1 }}
 
+// notZero is for limits that any negative value lifts.
+var notZero = Check{"[1,...] or negative", func(v any) bool { return v.(int64) != 0 }}
+
+// directories rejects the empty entry that a stray comma leaves, which would name the working directory.
+var directories = Check{"a list of directories", func(v any) bool {
+	return len(v.([]string)) > 0 && !slices.Contains(v.([]string), "")
+}}
+
 var loadFactor = Check{"[0.01,...,1]", func(v any) bool { f := v.(float64); return f >= 0.01 && f <= 1 }}
 
 // RackAwareReplicaSelector is the only supported value of replica.selector.class (KIP-392).
@@ -177,7 +190,7 @@ var replicaList = Check{"* or partition:broker, ...", func(v any) bool {
 	if !ok || len(list) == 1 && list[0] == "*" {
 		return true
 	}
-	return !slices.ContainsFunc(list, func(s string) bool { return !partitionAndBroker.MatchString(s) })
+	return !slices.ContainsFunc(list, func(s string) bool { return s != "" && !partitionAndBroker.MatchString(s) })
 }}
 
 // ValueError reports an invalid value. Allowed describes the valid range or type.
@@ -210,6 +223,9 @@ func (e *CrossError) Error() string {
 	return fmt.Sprintf("Invalid value %s for configuration %s: %s", e.Value, e.Name, e.Reason)
 }
 
+// javaTypeSuffix matches the end of a number such as 0.5d, which Java accepts.
+var javaTypeSuffix = regexp.MustCompile(`([0-9.])[dDfF]$`)
+
 // parse turns text into the typed value of d: bool, int64 (int, short, long), float64, string or []string.
 func (d *Def) parse(text string) (any, error) {
 	trimmed := strings.TrimSpace(text)
@@ -238,8 +254,8 @@ func (d *Def) parse(text string) (any, error) {
 		}
 		v = n
 	case Double:
-		f, err := strconv.ParseFloat(trimmed, 64)
-		if err != nil || math.IsNaN(f) {
+		f, err := strconv.ParseFloat(javaTypeSuffix.ReplaceAllString(trimmed, "$1"), 64)
+		if err != nil || math.IsNaN(f) || strings.Contains(trimmed, "_") {
 			return nil, bad("a number of type double")
 		}
 		v = f

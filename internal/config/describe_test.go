@@ -138,7 +138,7 @@ func TestValidateTopic(t *testing.T) {
 func TestInvalidStoredValuesCountAsUnset(t *testing.T) {
 	t.Parallel()
 	nonsense := map[string]string{
-		"min.insync.replicas": "x", "log.retention.ms": "-7", "log.retention.hours": "1e99",
+		"min.insync.replicas": "x", "log.retention.ms": "0", "log.retention.hours": "1e99",
 		"log.cleaner.min.cleanable.ratio": "NaN",
 	}
 	layers := Layers{Broker: nonsense, Cluster: map[string]string{"min.insync.replicas": "2", "log.retention.ms": "y"}}

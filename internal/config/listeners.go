@@ -60,8 +60,8 @@ func ParseListeners(text string) ([]Listener, error) {
 				return nil, fmt.Errorf("%q: invalid IP address in brackets", part)
 			}
 			l.Host = h
-		} else if strings.ContainsAny(l.Host, ":/") {
-			return nil, fmt.Errorf("%q: an IPv6 address must be in brackets", part)
+		} else if _, err := netip.ParseAddr(l.Host); err != nil && strings.ContainsAny(l.Host, ":/") {
+			return nil, fmt.Errorf("%q: the host is neither a name nor an IP address", part)
 		}
 		if slices.ContainsFunc(out, func(o Listener) bool { return o.Name == l.Name }) {
 			return nil, fmt.Errorf("listener name %s is given twice", l.Name)
@@ -223,16 +223,14 @@ type QuorumVoter struct {
 func (b *Broker) QuorumVoters() ([]QuorumVoter, error) {
 	var out []QuorumVoter
 	for _, part := range b.List("controller.quorum.voters") {
-		id, address, ok := strings.Cut(part, "@")
-		n, err := strconv.ParseInt(id, 10, 32)
-		listeners, addressErr := ParseListeners("V://" + address)
-		if !ok || err != nil || n < 0 || addressErr != nil {
+		voter, ok := parseQuorumVoter(part)
+		if !ok {
 			return nil, &ValueError{"controller.quorum.voters", part, "id@host:port"}
 		}
-		if slices.ContainsFunc(out, func(v QuorumVoter) bool { return v.ID == int32(n) }) {
+		if slices.ContainsFunc(out, func(v QuorumVoter) bool { return v.ID == voter.ID }) {
 			return nil, &ValueError{"controller.quorum.voters", part, "a list of distinct ids"}
 		}
-		out = append(out, QuorumVoter{int32(n), listeners[0].Host, listeners[0].Port})
+		out = append(out, voter)
 	}
 	return out, nil
 }

@@ -173,10 +173,22 @@ type Sources struct {
 	// Container adds the variables and defaults of the apache/kafka image. Its variables rank below those with the prefix
 	// STELE_. It needs ReadFile.
 	Container bool
+	// ClusterID replaces the cluster ID with which a container formats new directories if no setting gives one.
+	ClusterID string
 	// DataDir is the default of log.dirs and of the metadata log.
 	DataDir string
 	// ReadFile reads the files that config providers refer to. If it is nil, such a reference is an error.
 	ReadFile func(name string) ([]byte, error)
+}
+
+// Getenv returns the value of a variable in s.Env, or "". The last duplicate wins.
+func (s Sources) Getenv(name string) string {
+	for _, pair := range slices.Backward(s.Env) {
+		if value, ok := strings.CutPrefix(pair, name+"="); ok {
+			return value
+		}
+	}
+	return ""
 }
 
 // Warning reports a setting that is ignored or overridden.
@@ -238,11 +250,18 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 			return nil, warnings, err
 		}
 	}
+	options := ReadJVMOptions(src.Getenv)
+	ignored, err := options.Check()
+	if warnings = append(warnings, ignored...); err != nil {
+		return nil, warnings, err
+	}
+	for name, g := range options.settings() {
+		if _, set := b.given[name]; !set {
+			b.given[name] = g
+		}
+	}
 	for _, pair := range src.Env {
 		name, value, ok := strings.Cut(pair, "=")
-		if name == "KAFKA_OPTS" {
-			b.adoptSystemProperties(value)
-		}
 		if rest, ours := strings.CutPrefix(name, "STELE_"); ok && ours && !slices.Contains(commandVariables, name) {
 			b.given[envName(rest)] = given{value, "environment " + name}
 		}

@@ -188,7 +188,7 @@ func TestParseListeners(t *testing.T) {
 		got[1].Address() != "[::1]:9093" {
 		t.Error(got, err)
 	}
-	for _, bad := range []string{"x", "://h:1", "A://h", "A://h:65536", "A://::1:2", "A://[::1:2", "A://h/x:1"} {
+	for _, bad := range []string{"x", "://h:1", "A://h", "A://h:65536", "A://h:1:2", "A://[::1:2", "A://h/x:1"} {
 		if _, err := ParseListeners(bad); err == nil {
 			t.Errorf("%q accepted", bad)
 		}

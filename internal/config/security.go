@@ -135,34 +135,45 @@ func ClientValues(properties map[string]string) (Values, error) {
 	return Values{table: brokerTable, lookup: lookup, fallback: brokerDefault}, nil
 }
 
-// JVMProperties returns the system properties that the -D options of a Java command line define.
-func JVMProperties(options string) map[string]string {
-	found := map[string]string{}
-	for option := range strings.FieldsSeq(options) {
-		if definition, ok := strings.CutPrefix(option, "-D"); ok {
-			name, value, _ := strings.Cut(definition, "=")
-			found[name] = value
+// UnusedSecurity reports whether name is a TLS or SASL setting that no connection of this node uses. Kafka looks at
+// such a value only when it needs it, so many working files contain invalid ones.
+func (b *Broker) UnusedSecurity(name string) bool {
+	listeners, _ := ParseListeners(b.String("listeners"))
+	controllers := b.List("controller.listener.names")
+	var users []string // the listeners that would use the setting
+	switch {
+	case ListenerOf(name) != "":
+		users = []string{ListenerOf(name)}
+	case name == "sasl.mechanism.inter.broker.protocol":
+		users = []string{b.InterBrokerListener()}
+	case name == "sasl.mechanism.controller.protocol":
+		users = controllers
+	case name == "ssl.endpoint.identification.algorithm": // only outgoing connections verify host names
+		users = append(controllers, b.InterBrokerListener())
+	default:
+		users = append(controllers, HTTPListener)
+		for _, l := range listeners {
+			users = append(users, l.Name)
 		}
 	}
-	return found
-}
-
-// SystemProperties returns the settings that Kafka takes as JVM system properties, from options such as
-// "-Djava.security.auth.login.config=/etc/kafka/jaas.conf".
-func SystemProperties(options string) map[string]string {
-	found := map[string]string{}
-	for name, value := range JVMProperties(options) {
-		if name == "java.security.auth.login.config" || name == "java.security.krb5.conf" {
-			found[name] = strings.TrimPrefix(value, "=") // Java allows a second = here
-		}
+	uses := func(layer func(SecurityProtocol) bool) bool {
+		return slices.ContainsFunc(users, func(listener string) bool {
+			protocol, err := b.SecurityProtocol(trimmedUpper(listener))
+			if err != nil && listener == HTTPListener {
+				protocol = securityProtocols[b.String("http.security.protocol")]
+			}
+			return layer(protocol)
+		})
 	}
-	return found
-}
-
-func (b *Broker) adoptSystemProperties(options string) {
-	for name, value := range SystemProperties(options) {
-		if _, set := b.given[name]; !set {
-			b.given[name] = given{value, "environment KAFKA_OPTS"}
-		}
+	setting := name
+	if _, withoutListener, prefixed := splitListenerPrefix(name); prefixed {
+		setting = withoutListener
 	}
+	switch {
+	case strings.Contains("."+setting, ".sasl."): // a mechanism may precede it
+		return !uses(SecurityProtocol.SASL)
+	case strings.HasPrefix(setting, "ssl."):
+		return !uses(SecurityProtocol.TLS)
+	}
+	return false
 }

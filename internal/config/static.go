@@ -48,7 +48,11 @@ func (b *Broker) validate() ([]Warning, error) {
 			warnings = append(warnings, Warning{g.source, name, "ignored: no listener has the name " + listener})
 		}
 		if err := d.Validate(g.value); err != nil {
-			return warnings, &SourceError{g.source, err}
+			if d.Type == Class || !b.UnusedSecurity(name) {
+				return warnings, &SourceError{g.source, err}
+			}
+			warnings = append(warnings, Warning{g.source, name, "ignored, because no listener uses it: " + err.Error()})
+			continue
 		}
 		switch d.Support.Level {
 		case Tuning, Inactive:
@@ -84,10 +88,8 @@ func (b *Broker) crossCheck() error {
 		return &SourceError{source, &CrossError{name, text, reason}}
 	}
 	roles := b.List("process.roles")
-	for i, r := range roles {
-		if slices.Contains(roles[:i], r) {
-			return fault("process.roles", "names "+r+" twice")
-		}
+	if len(roles) == 0 {
+		return fault("process.roles", "must contain broker, controller or both")
 	}
 	listeners, err := ParseListeners(b.String("listeners"))
 	if err != nil {
@@ -174,13 +176,19 @@ func (b *Broker) crossCheck() error {
 		return &SourceError{g.source, &CrossError{"zookeeper.connect", g.value,
 			"ZooKeeper is not supported; set process.roles and controller.quorum.voters instead"}}
 	}
+	// Brokers use the interval and controllers the timeout, so a dedicated node may not know the other value.
+	const heartbeat, session = "broker.heartbeat.interval.ms", "broker.session.timeout.ms"
+	knowsHeartbeat := b.HasRole("broker") || b.IsSet(heartbeat)
+	knowsSession := b.HasRole("controller") || b.IsSet(session)
+	if knowsHeartbeat && knowsSession && b.Long(heartbeat) > b.Long(session) {
+		return fault(heartbeat, "must not be above "+session)
+	}
 	for _, bound := range []struct{ low, high, reason string }{
 		{
 			"group.min.session.timeout.ms", "group.max.session.timeout.ms",
 			"must not be above group.max.session.timeout.ms",
 		},
 		{"replica.fetch.wait.max.ms", "replica.lag.time.max.ms", "must not be above replica.lag.time.max.ms"},
-		{"broker.heartbeat.interval.ms", "broker.session.timeout.ms", "must not be above broker.session.timeout.ms"},
 		{
 			"group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms",
 			"must not be above group.consumer.session.timeout.ms",
@@ -245,3 +253,13 @@ func trimmedUpper(s string) string { return strings.ToUpper(strings.TrimSpace(s)
 
 // Defaults returns a configuration with no explicit settings.
 func Defaults() *Broker { return &Broker{given: map[string]given{}} }
+
+// Unchecked returns a configuration with the given explicit settings, which need not be valid. It is for examining the
+// settings of another node.
+func Unchecked(settings map[string]string) *Broker {
+	b := Defaults()
+	for name, value := range settings {
+		b.given[name] = given{value: value}
+	}
+	return b
+}

@@ -88,7 +88,7 @@ var topicDefs = []Def{
 	{Name: "retention.bytes", Type: Long, Default: new("-1"), Alternates: synonym("log.retention.bytes"),
 		Doc: "Bytes a partition may hold before old segments are deleted; -1 sets no limit."},
 	{Name: "retention.ms", Type: Long, Default: new("604800000"), Check: atLeast(-1),
-		Alternates: []Alternate{{Name: "log.retention.ms"}, {"log.retention.minutes", 60000}, {"log.retention.hours", 3600000}},
+		Alternates: []Alternate{{"log.retention.ms", 1}, {"log.retention.minutes", 60000}, {"log.retention.hours", 3600000}},
 		Doc:        "How long records are kept; -1 sets no limit."},
 	{Name: "segment.bytes", Type: Int, Default: new("1073741824"), Check: atLeast(1048576), Alternates: synonym("log.segment.bytes"),
 		Doc: "Size at which a segment is rolled."},

@@ -169,6 +169,12 @@ func (c *Connector) shouldProbe(addr string, err error) bool {
 	return true
 }
 
+// explainedError is a lasting failure of Connector.TLS that knows its own cause and remedy.
+type explainedError interface {
+	error
+	Explanation() string
+}
+
 // explain describes an error that names its cause, or returns "".
 func (c *Connector) explain(err error) string {
 	var (
@@ -178,10 +184,13 @@ func (c *Connector) explain(err error) string {
 		unchecked *tls.CertificateVerificationError
 		op        *net.OpError
 		local     *mechanismError
+		explained explainedError
 	)
 	switch {
 	case errors.As(err, &local): // first, because it may wrap a TLS error of a token endpoint
 		return local.Error()
+	case errors.As(err, &explained):
+		return explained.Explanation()
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return fmt.Sprintf("the server's certificate %s: renew it, or correct this machine's clock",
 			validity(invalid.Cert))

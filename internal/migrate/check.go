@@ -105,8 +105,14 @@ func (s *snapshot) checkSettings(to Software, block, warn reporter) {
 	var order []finding
 	nodes := map[finding][]int32{}
 	for _, n := range s.nodes {
+		values := map[string]string{}
 		for _, setting := range s.settings[n.ID] {
-			p, blocks := checkSetting(setting, n, to)
+			if setting.Value != nil {
+				values[setting.Name] = *setting.Value
+			}
+		}
+		for _, setting := range s.settings[n.ID] {
+			p, blocks := checkSetting(setting, config.Unchecked(values), n, to)
 			if f := (finding{p, blocks}); p.Check != "" {
 				if nodes[f] == nil {
 					order = append(order, f)
@@ -124,8 +130,8 @@ func (s *snapshot) checkSettings(to Software, block, warn reporter) {
 	}
 }
 
-// checkSetting returns the problem with a node's setting, or the zero Problem.
-func checkSetting(setting admin.Setting, n Node, to Software) (p Problem, blocks bool) {
+// checkSetting returns the problem with a node's setting, or the zero Problem. all holds the node's settings.
+func checkSetting(setting admin.Setting, all *config.Broker, n Node, to Software) (p Problem, blocks bool) {
 	name := setting.Name
 	enabled := setting.Value != nil && isTrue(*setting.Value)
 	def, known := config.LookupBroker(name)
@@ -147,6 +153,8 @@ func checkSetting(setting admin.Setting, n Node, to Software) (p Problem, blocks
 	case def.Support.Level == config.Unsupported && def.CheckChange(*setting.Value) != nil:
 		return Problem{settingCheck(def), name + " is not supported: " + def.Support.Reason,
 			"remove it under Kafka first, to see whether the cluster works without it"}, true
+	case def.Validate(*setting.Value) != nil && def.Type != config.Class && all.UnusedSecurity(name):
+		return Problem{"setting", name + " has an invalid value, but no listener uses it", "it will be ignored"}, false
 	case def.Validate(*setting.Value) != nil:
 		return Problem{settingCheck(def), def.Validate(*setting.Value).Error(), "change it under Kafka first"}, true
 	case setting.Dynamic && def.Support.Level != config.Tuning && config.IgnoredDynamic(name, *setting.Value) != "":

@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -225,7 +226,7 @@ func (n *Node) leader(id int32) replica.Leader {
 // mayMigrate reports whether group.consumer.migration.policy allows online migration in a direction, "upgrade" or
 // "downgrade" (KIP-848).
 func mayMigrate(c *config.Broker, direction string) bool {
-	policy := c.String("group.consumer.migration.policy")
+	policy := strings.ToLower(c.String("group.consumer.migration.policy"))
 	return policy == "bidirectional" || policy == direction
 }
 

@@ -34,7 +34,7 @@ func (n *Node) connectControllers() error {
 	if err != nil {
 		return err
 	}
-	addresses := map[int32]string{}
+	addresses := n.initialAddresses()
 	for _, v := range voters {
 		addresses[v.ID] = net.JoinHostPort(v.Host, strconv.Itoa(int(v.Port)))
 	}
@@ -75,6 +75,9 @@ func (n *Node) staticVoters() ([]int32, error) {
 // formatQuorum formats a new metadata directory. With several static voters it only marks the directory, and formQuorum
 // completes it.
 func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
+	if slices.ContainsFunc(n.initialVoters, func(v quorum.Voter) bool { return v.VoterID != n.id }) {
+		return n.formatWithInitialVoters(dir)
+	}
 	voters, err := n.staticVoters()
 	if err != nil {
 		return err
@@ -107,7 +110,13 @@ func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
 func (n *Node) joinsDynamicQuorum() bool {
 	servers := len(n.config.List("controller.quorum.bootstrap.servers"))
 	static := len(n.config.List("controller.quorum.voters")) > 0
-	return !n.standalone && !static && (servers > 1 || servers == 1 && n.config.String("cluster.id") != "")
+	switch o := n.opts.Format; {
+	case static || o.Standalone || len(n.initialVoters) == 1:
+		return false
+	case o.NoInitialControllers:
+		return true
+	}
+	return servers > 1 || (servers == 1 && n.config.String("cluster.id") != "")
 }
 
 func (n *Node) writeNoVoter(dir string, id kafka.UUID) error {
@@ -122,7 +131,8 @@ func (n *Node) voteAdvice() string {
 	advice := fmt.Sprintf("this controller has no vote: if voter %d lost its directory at this address, a healthy "+
 		"majority replaces it within seconds; otherwise run `stele cluster voters add %s`", n.id, n.ownController())
 	if n.joinsDynamicQuorum() {
-		advice += "; the first controller of a cluster is formatted with `stele storage format --standalone`"
+		advice += "; the first controller of a cluster is formatted with `stele storage format --standalone`, or all " +
+			"first controllers with --initial-controllers; a container takes these options in STORAGE_FORMAT_ARGS"
 	}
 	return advice
 }
@@ -181,12 +191,17 @@ func (n *Node) ownController() string {
 
 // formQuorum completes the format of a new multi-voter quorum, after waiting for every voter's identity.
 func (n *Node) formQuorum(ctx context.Context) error {
+	if n.unstarted {
+		if err := n.leaveUnstarted(ctx); err != nil {
+			return err
+		}
+	}
 	dir := n.plan.MetadataDir
 	forming, err := quorum.Forming(n.fs, dir)
 	if err != nil || !forming {
 		return err
 	}
-	ids, err := n.staticVoters()
+	ids, err := n.formingVoters()
 	if err != nil {
 		return err
 	}
@@ -195,10 +210,7 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	}
 	n.logger.Info("forming the quorum", "cluster", n.plan.ClusterID, "node", n.id,
 		"directory", n.plan.IDs[dir].String(), "voters", ids)
-	voters, err := n.peers.Form(ctx, ids, func(text string) {
-		n.logger.Info("waiting for the other voters", "cause", text)
-		n.readiness.NotMet(readyStarted, "waiting for the other voters of its quorum: "+text)
-	})
+	voters, err := n.peers.Form(ctx, ids, n.waitingForVoters)
 	n.readiness.NotMet(readyStarted, "has not been reached yet")
 	var emptied *quorum.EmptiedDiskError
 	if errors.As(err, &emptied) {

@@ -223,7 +223,12 @@ var volumeEntries = []string{
 	".gitkeep",
 }
 
-// checkFormattable returns an error unless dir is missing, empty, or holds only the remains of an interrupted format.
+// ownHiddenPrefix starts the names of Stele's own hidden files and directories in a log directory, such as the reserve
+// file. `rm -rf DIR/*` leaves them behind, like the lock file and the clean shutdown marker.
+const ownHiddenPrefix = ".stele-"
+
+// checkFormattable returns an error unless dir is missing, empty, or holds only hidden files of a previous node and the
+// remains of an interrupted format.
 func checkFormattable(fsys vfs.FS, dir string) error {
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -243,7 +248,7 @@ func checkFormattable(fsys vfs.FS, dir string) error {
 	for _, entry := range entries {
 		name := entry.Name()
 		switch {
-		case slices.Contains(volumeEntries, name), leftByFormat(name):
+		case slices.Contains(volumeEntries, name), leftByFormat(name), strings.HasPrefix(name, ownHiddenPrefix):
 		case name == kafka.MetadataTopic+"-0" && entry.IsDir() && !everUsed(fsys, filepath.Join(dir, name)):
 		default:
 			return &DirectoryError{
@@ -265,6 +270,21 @@ func leftByFormat(name string) bool {
 		return true
 	}
 	return strings.HasSuffix(name, ".tmp")
+}
+
+// RemoveStaleMarkers removes the clean shutdown marker from the directories to format. It is left from the node whose
+// data was deleted, and would tell the controller that this broker still has all its records (KIP-966).
+func (p *directoryPlan) RemoveStaleMarkers(fsys vfs.FS) error {
+	for _, dir := range p.fresh {
+		marker := filepath.Join(dir, log.CleanShutdownName)
+		if _, err := fsys.Stat(marker); err != nil {
+			continue // a directory that cannot be read goes offline when it is opened
+		}
+		if err := errors.Join(fsys.Remove(marker), fsys.SyncDir(dir)); err != nil {
+			return &DirectoryError{Dir: dir, Reason: "cannot be formatted", Err: err}
+		}
+	}
+	return nil
 }
 
 // Undo removes the files that a failed start wrote to new directories. The caller holds the directory locks, and calls

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -92,6 +93,9 @@ func quorumState(fsys vfs.FS, dir string) string {
 		return "controller"
 	}
 	if _, err := fsys.Stat(filepath.Join(dir, kafka.MetadataTopic+"-0")); err == nil {
+		if found, err := quorum.InspectKafka(fsys, dir, -1); err == nil && found != nil && found.Unstarted() {
+			return "not started yet"
+		}
 		return "Apache Kafka: taken over at the next start"
 	}
 	return "none (broker only)"
@@ -99,9 +103,17 @@ func quorumState(fsys vfs.FS, dir string) string {
 
 // FormatOptions correspond to the flags of `stele storage format`.
 type FormatOptions struct {
-	MetadataVersion metadata.Level // of a new cluster; must be the latest if there are several voters
-	IgnoreFormatted bool           // succeed if directories are already formatted or unusable
-	Standalone      bool           // make this controller the only initial voter of a dynamic quorum (KIP-853)
+	// MetadataVersion is that of a new cluster, or 0 for the latest. Several static voters need the latest.
+	MetadataVersion metadata.Level
+	IgnoreFormatted bool // succeed if directories are already formatted or unusable
+
+	// At most one of the next three fields may be set. They say how a dynamic quorum begins (KIP-853).
+
+	Standalone bool // this controller is the only initial voter
+	// InitialControllers lists the initial voters; see config.ParseInitialControllers. Brokers ignore it.
+	InitialControllers   string
+	NoInitialControllers bool // this controller waits to be added
+
 	// ScramCredentials are the first users of a new cluster; see authn.ParseScramCredential. Only controllers store them.
 	ScramCredentials []string
 	FS               vfs.FS // nil for the operating system's
@@ -113,28 +125,12 @@ var ErrFormatOptions = errors.New("invalid option")
 // Format formats the node's missing or empty directories, as its first start would, and returns them with the cluster
 // ID.
 func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster string, err error) {
-	opts := Options{FS: o.FS}.withDefaults()
+	opts := Options{FS: o.FS, Format: o}.withDefaults()
 	n := &Node{
 		config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")),
-		readiness: telemetry.NewReadiness(), standalone: o.Standalone,
-		bootstrap: quorum.Bootstrap{Level: o.MetadataVersion},
+		readiness: telemetry.NewReadiness(),
 	}
-	for _, text := range o.ScramCredentials {
-		credential, err := authn.ParseScramCredential(text)
-		if err == nil && o.MetadataVersion < metadata.LevelScram {
-			err = fmt.Errorf("SCRAM needs metadata.version %d", metadata.LevelScram)
-		}
-		if err != nil {
-			return nil, "", fmt.Errorf("%w: --add-scram: %w", ErrFormatOptions, err)
-		}
-		n.bootstrap.Credentials = append(n.bootstrap.Credentials, credential)
-	}
-	if o.Standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
-		return nil, "",
-			fmt.Errorf("%w: --standalone requires the controller role and no other nodes in controller.quorum.voters",
-				ErrFormatOptions)
-	}
-	if err := n.planDirectories(); err != nil {
+	if err := n.planFormat(); err != nil {
 		return nil, "", err
 	}
 	if err := errors.Join(slices.Collect(maps.Values(n.plan.Failed))...); err != nil && !o.IgnoreFormatted {
@@ -149,17 +145,6 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 			fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: see `stele storage info`, or pass --ignore-formatted",
 				c.MetadataDir(), n.id, n.plan.ClusterID)
 	}
-	if c.HasRole("controller") && o.MetadataVersion != metadata.LevelLatest {
-		voters, err := n.staticVoters()
-		if err != nil {
-			return nil, "", err
-		}
-		if len(voters) > 1 {
-			return nil, "",
-				fmt.Errorf("%w: --metadata-version %d: a quorum of several voters always starts at level %d",
-					ErrFormatOptions, o.MetadataVersion, metadata.LevelLatest)
-		}
-	}
 	defer n.Kill()
 	if err := n.openDirectories(); err != nil {
 		return nil, "", err
@@ -168,6 +153,77 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 		return nil, "", fmt.Errorf("format %v: not writable; the other directories were formatted", offline)
 	}
 	return append([]string{}, n.plan.Fresh()...), n.plan.ClusterID, nil
+}
+
+// planFormat checks the format options, and plans the format of the directories that are new.
+func (n *Node) planFormat() error {
+	c, o := n.config, n.opts.Format
+	n.bootstrap.Level = cmp.Or(o.MetadataVersion, metadata.LevelLatest)
+	for _, text := range o.ScramCredentials {
+		credential, err := authn.ParseScramCredential(text)
+		if err == nil && n.bootstrap.Level < metadata.LevelScram {
+			err = fmt.Errorf("SCRAM needs metadata.version %d", metadata.LevelScram)
+		}
+		if err != nil {
+			return fmt.Errorf("%w: --add-scram: %w", ErrFormatOptions, err)
+		}
+		n.bootstrap.Credentials = append(n.bootstrap.Credentials, credential)
+	}
+	controllers, err := o.checkQuorum(c)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrFormatOptions, err)
+	}
+	if !c.HasRole("controller") {
+		return n.planDirectories()
+	}
+	n.initialVoters = votersOf(controllers, c.ControllerListeners()[0].Name)
+	if err := n.planDirectories(); err != nil {
+		return err
+	}
+	if !n.plan.FormatsQuorum() { // the options apply only to the format; the directory says how far it has come since
+		n.initialVoters, err = quorum.FormingVoters(n.fs, n.plan.MetadataDir)
+		return err
+	}
+	if n.bootstrap.Level != metadata.LevelLatest && len(c.List("controller.quorum.voters")) > 1 {
+		return fmt.Errorf("%w: --metadata-version %d: a quorum of several voters always starts at level %d",
+			ErrFormatOptions, n.bootstrap.Level, metadata.LevelLatest)
+	}
+	if len(controllers) > 1 && c.String("cluster.id") == "" {
+		return fmt.Errorf("%w: --initial-controllers requires a cluster ID: set cluster.id to the same value on each node",
+			ErrFormatOptions)
+	}
+	for _, v := range n.initialVoters {
+		if v.VoterID == n.id {
+			n.plan.IDs[n.plan.MetadataDir] = v.VoterDirectoryID
+		}
+	}
+	return nil
+}
+
+// checkQuorum returns the initial controllers, or an error if the options contradict each other or the settings.
+func (o FormatOptions) checkQuorum(c *config.Broker) ([]config.InitialController, error) {
+	staticVoters := len(c.List("controller.quorum.voters"))
+	listed := o.InitialControllers != ""
+	switch {
+	case (o.Standalone && listed) || (o.NoInitialControllers && (o.Standalone || listed)):
+		return nil, errors.New("use only one of --standalone, --initial-controllers and --no-initial-controllers")
+	case o.Standalone && (!c.HasRole("controller") || staticVoters > 1):
+		return nil, errors.New("--standalone requires the controller role and no other nodes in controller.quorum.voters")
+	case !listed:
+		return nil, nil
+	case staticVoters > 0:
+		return nil, errors.New("--initial-controllers is for a dynamic quorum: replace controller.quorum.voters with " +
+			"controller.quorum.bootstrap.servers, or omit the option")
+	}
+	controllers, err := config.ParseInitialControllers(o.InitialControllers)
+	if err != nil {
+		return nil, fmt.Errorf("--initial-controllers: %w", err)
+	}
+	if len(controllers) > 1 && len(c.List("controller.quorum.bootstrap.servers")) == 0 {
+		return nil, errors.New("--initial-controllers requires controller.quorum.bootstrap.servers: list the " +
+			"controllers there as host:port")
+	}
+	return controllers, nil
 }
 
 // planDirectories inspects the data directories, and rejects a format that would give the node the wrong cluster.

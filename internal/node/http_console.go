@@ -108,7 +108,7 @@ func (n *Node) consoleListener() (l config.Listener, mechanisms []string, err er
 			func(m string) bool { return m == config.MechanismGSSAPI })
 		const advice = "; use the command line, or add a listener with SCRAM, PLAIN or OAUTHBEARER"
 		switch {
-		case server.TLS != nil && server.TLS.ClientAuth == tls.RequireAndVerifyClientCert:
+		case server.TLS != nil && server.TLS.ClientAuth == tls.RequireAnyClientCert:
 			err = fmt.Errorf("listener %s requires a client certificate, and a browser cannot delegate yours to the "+
 				"console%s", l.Name, advice)
 		case len(mechanisms) > 0:

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -44,7 +45,8 @@ type Node struct {
 	plan             *directoryPlan
 	takeover         *takeover // nil unless Apache Kafka last used the directories
 	incarnation      kafka.UUID
-	standalone       bool             // see FormatOptions.Standalone
+	initialVoters    []quorum.Voter   // of a dynamic quorum that is not formed yet
+	unstarted        bool             // the metadata directory is in Kafka's format, and nothing has run on it
 	bootstrap        quorum.Bootstrap // of a newly formatted cluster
 	server           *network.Server
 	controllerAPI    *server.ControllerAPI
@@ -101,13 +103,15 @@ func Start(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Opti
 	n := &Node{
 		config: c, fs: opts.FS, opts: opts, id: int32(c.Int("node.id")),
 		incarnation: kafka.NewUUID(rand.Reader), failed: make(chan error, 1),
-		bootstrap: quorum.Bootstrap{Level: metadata.LevelLatest},
 	}
 	// Clients read the ledger's ID in every event, so it must not be the incarnation ID; see wire.BrokerIdentity.
 	n.ledger = ledger.New(n.id, kafka.NewUUID(rand.Reader).String())
 	n.logger = n.ledger.Logger(logger)
 	if err := n.start(ctx); err != nil {
 		n.Kill()
+		if errors.Is(err, errNewDirectoryID) { // at most once, because the directory now has quorum state
+			return Start(ctx, c, logger, opts)
+		}
 		return nil, err
 	}
 	return n, nil
@@ -120,7 +124,7 @@ func (n *Node) start(ctx context.Context) (err error) {
 	if err := n.configureAuthorizer(); err != nil {
 		return err
 	}
-	if err := n.planDirectories(); err != nil {
+	if err := n.planFormat(); err != nil {
 		return err
 	}
 	if err := n.loadSecurity(); err != nil {
@@ -243,6 +247,9 @@ func (n *Node) listener(l config.Listener, scope wire.Scope) network.Listener {
 
 // openDirectories locks the data directories, then formats those that are new.
 func (n *Node) openDirectories() error {
+	if err := n.plan.RemoveStaleMarkers(n.fs); err != nil {
+		return err
+	}
 	dirs, err := log.OpenDirs(log.DirsOptions{
 		FS: n.fs, Paths: n.config.LogDirs(), RecoveryThreads: n.config.Int("num.recovery.threads.per.data.dir"),
 		Logger:       n.logger,

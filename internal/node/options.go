@@ -27,6 +27,10 @@ type Options struct {
 	MemoryLimit int64
 	// CollectGarbage allows the node to force a garbage collection. Set it only if the node owns the process.
 	CollectGarbage bool
+	// Format applies if the node formats new directories. Its fields IgnoreFormatted and FS are not used.
+	Format FormatOptions
+	// OnReady, unless it is nil, is called by Run when it logs that the node is ready.
+	OnReady func()
 
 	// The simulator replaces the remaining fields.
 

@@ -44,6 +44,9 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 		case <-joined:
 			took := time.Since(started).Round(time.Millisecond)
 			logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", took.String())
+			if opts.OnReady != nil {
+				opts.OnReady()
+			}
 			continue
 		case <-ctx.Done():
 			logger.Info("stopping")

@@ -105,7 +105,7 @@ func (n *Node) loadSecurity() error {
 			continue
 		}
 		o.ClusterID, o.Metadata = n.plan.ClusterID, n.credentials
-		o.Env = authn.Env{ReadFile: n.readCredentialFile, ReadDir: n.fs.ReadDir, Dial: n.opts.Dial}
+		o.Env = n.securityEnv()
 		l, err := authn.NewListener(o, n.config)
 		if err != nil {
 			return err
@@ -128,6 +128,10 @@ func (n *Node) loadSecurity() error {
 		watching.Wait()
 	})
 	return nil
+}
+
+func (n *Node) securityEnv() authn.Env {
+	return authn.Env{ReadFile: n.readCredentialFile, ReadDir: n.fs.ReadDir, Dial: n.opts.Dial}
 }
 
 // every calls f at once and then at reloadInterval, until ctx is done.

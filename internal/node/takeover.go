@@ -62,7 +62,7 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 		return nil, n.checkBrokerTakeover(ctx)
 	}
 	found, err := quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id)
-	if err != nil || found == nil {
+	if err != nil || found == nil || n.adoptUnstarted(found) {
 		return nil, err
 	}
 	t := &takeover{

@@ -57,8 +57,8 @@ func format(o FormatOptions, st state) error {
 }
 
 // WriteBootstrap is the first step of Format. It stores the bootstrap records of a voter that does not know the other
-// voters yet.
-func WriteBootstrap(o FormatOptions) error {
+// voters yet. The checkpoint begins with the control records in head.
+func WriteBootstrap(o FormatOptions, head ...metadata.ControlRecord) error {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -86,7 +86,7 @@ func WriteBootstrap(o FormatOptions) error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := writeSnapshot(o.FS, dir, SnapshotID{}, o.Now().UnixMilli(), slices.Values(values)); err != nil {
+	if err := writeSnapshot(o.FS, dir, SnapshotID{}, o.Now().UnixMilli(), slices.Values(values), head...); err != nil {
 		return err
 	}
 	checkpoint, err := vfs.ReadFile(o.FS, filepath.Join(dir, SnapshotID{}.file()))

@@ -11,6 +11,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 # Six at a time on any machine: clients wait more than they work.
 # Without a package argument go test shows the tables of a green run as well.
 (cd codec && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 5m "$@")
+(cd parsers && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 5m "$@")
 (cd ../doctor && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 5m -run TestMonitoring "$@")
 # One of the migrations; `make migration` runs the others.
 (cd migration && "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 15m -v -run TestCombinedPlaintext "$@")

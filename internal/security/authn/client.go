@@ -47,7 +47,11 @@ func NewClient(properties map[string]string, env Env) (*Client, error) {
 	if !ok {
 		return nil, errors.New("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")
 	}
-	given := config.SystemProperties(l.env.Getenv("KAFKA_OPTS"))
+	// A client shares its environment with unrelated Java programs, so options that merely have no effect get no warning.
+	if _, err := l.jvm.Check(); err != nil && protocol != config.Plaintext {
+		return nil, err
+	}
+	given := l.jvm.Settings()
 	maps.Copy(given, properties)
 	if err := l.translateLibrdkafka(given); err != nil {
 		return nil, err

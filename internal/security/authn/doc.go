@@ -13,6 +13,8 @@ import (
 	"context"
 	"net"
 	"os"
+
+	"github.com/stelelog/stele/internal/config"
 )
 
 // DialFunc opens a network connection; (*net.Dialer).DialContext is one.
@@ -47,9 +49,22 @@ type loader struct {
 	env      Env
 	files    map[string][]byte
 	warnings []string
+	// jvm holds the options in KAFKA_OPTS and its siblings, and system the system properties that they define.
+	jvm    config.JVMOptions
+	system map[string]string
 }
 
-func newLoader(env Env) *loader { return &loader{env: env.withDefaults(), files: map[string][]byte{}} }
+func newLoader(env Env) *loader {
+	env = env.withDefaults()
+	jvm := config.ReadJVMOptions(env.Getenv)
+	return &loader{env: env, files: map[string][]byte{}, jvm: jvm, system: jvm.Properties()}
+}
+
+// systemList returns a system property that is a list, and whether it is defined.
+func (l *loader) systemList(name string) (list []string, defined bool) {
+	text, defined := l.system[name]
+	return config.SplitList(text), defined
+}
 
 // read returns the content of a file. Repeated calls return the same bytes.
 func (l *loader) read(name string) ([]byte, error) {

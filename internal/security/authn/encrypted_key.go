@@ -1,9 +1,6 @@
 package authn
 
 import (
-	"crypto/hmac"
-	"crypto/pbkdf2"
-	"crypto/sha256"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
@@ -11,8 +8,6 @@ import (
 	"fmt"
 
 	"github.com/youmark/pkcs8"
-	"golang.org/x/crypto/cryptobyte"
-	der "golang.org/x/crypto/cryptobyte/asn1"
 	"software.sslmate.com/src/go-pkcs12"
 )
 
@@ -63,37 +58,8 @@ func decryptKey(encrypted []byte, password string) (any, error) {
 	return x509.ParseECPrivateKey(blocks[0].Bytes)
 }
 
-// wrapInPKCS12 returns a PKCS #12 file (RFC 7292, with the MAC of RFC 9579) that holds one encrypted key. The file never
-// leaves memory, so its MAC has no salt and one iteration.
+// wrapInPKCS12 returns a PKCS #12 file that holds one encrypted key.
 func wrapInPKCS12(encryptedKey []byte, password string) ([]byte, error) {
-	element := func(tag der.Tag, parts ...[]byte) []byte {
-		var b cryptobyte.Builder
-		b.AddASN1(tag, func(b *cryptobyte.Builder) {
-			for _, part := range parts {
-				b.AddBytes(part)
-			}
-		})
-		return b.BytesOrPanic()
-	}
-	value := func(v any) []byte {
-		encoded, _ := asn1.Marshal(v) // numbers, identifiers and bytes cannot fail
-		return encoded
-	}
-	sequence := func(parts ...[]byte) []byte { return element(der.SEQUENCE, parts...) }
-	typed := func(kind asn1.ObjectIdentifier, content []byte) []byte {
-		return sequence(value(kind), element(der.Tag(0).ContextSpecific().Constructed(), content))
-	}
 	keys, certificates := sequence(typed(oidShroudedKey, encryptedKey)), sequence()
-	content := sequence(typed(oidData, value(keys)), typed(oidData, value(certificates)))
-
-	macKey, err := pbkdf2.Key(sha256.New, password, nil, 1, sha256.Size)
-	if err != nil {
-		return nil, err
-	}
-	mac := hmac.New(sha256.New, macKey)
-	mac.Write(content)
-	noSalt, hash := value([]byte{}), sequence(value(oidHMACSHA256))
-	derivation := sequence(value(oidPBKDF2), sequence(noSalt, value(1), value(sha256.Size), hash))
-	digest := sequence(sequence(value(oidPBMAC1), sequence(derivation, hash)), value(mac.Sum(nil)))
-	return sequence(value(3), typed(oidData, value(content)), sequence(digest, noSalt)), nil
+	return newPKCS12(sequence(typed(oidData, value(keys)), typed(oidData, value(certificates))), password)
 }

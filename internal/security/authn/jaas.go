@@ -48,6 +48,9 @@ func (l *loader) module(source jaasSource, mechanism string) (loginModule, error
 			return loginModule{}, fmt.Errorf("%s: login module %s is not supported: Stele cannot load Java plug-ins",
 				origin, m.class)
 		}
+		if err := l.checkModuleAllowed(m.class); err != nil {
+			return loginModule{}, fmt.Errorf("%s: %w", origin, err)
+		}
 	}
 	for _, m := range modules {
 		if slices.Contains(moduleMechanisms[m.class], mechanism) {
@@ -61,6 +64,20 @@ func (l *loader) module(source jaasSource, mechanism string) (loginModule, error
 		}}, nil
 	}
 	return loginModule{}, nil
+}
+
+// checkModuleAllowed applies the system properties that restrict login modules. As in Kafka, the list of allowed
+// modules replaces that of disallowed ones.
+func (l *loader) checkModuleAllowed(class string) error {
+	allowed, restricted := l.systemList(config.PropertyAllowedModules)
+	if restricted && !slices.Contains(allowed, class) {
+		return fmt.Errorf("login module %s is not in -D%s; add it there", class, config.PropertyAllowedModules)
+	}
+	disallowed, _ := l.systemList(config.PropertyDisallowedModules)
+	if !restricted && slices.Contains(disallowed, class) {
+		return fmt.Errorf("login module %s is in -D%s; remove it there", class, config.PropertyDisallowedModules)
+	}
+	return nil
 }
 
 func (l *loader) modules(source jaasSource) (modules []loginModule, origin string, err error) {
@@ -97,7 +114,7 @@ func (l *loader) expandProperties(modules []loginModule) error {
 	if home := l.env.Getenv("HOME"); home != "" {
 		properties["user.home"] = home
 	}
-	maps.Copy(properties, config.JVMProperties(l.env.Getenv("KAFKA_OPTS")))
+	maps.Copy(properties, l.system)
 	for _, m := range modules {
 		for _, option := range slices.Sorted(maps.Keys(m.options)) {
 			text, resolved := m.options[option], true

@@ -48,7 +48,11 @@ type keySet struct {
 }
 
 // endpointURL parses an https, http or file URL, and returns the path if it is a file.
-func endpointURL(v config.Values, setting string) (u *url.URL, file string, err error) {
+func (l *loader) endpointURL(v config.Values, setting string) (u *url.URL, file string, err error) {
+	allowed, restricted := l.systemList(config.PropertyAllowedOAuthURLs)
+	if restricted && !slices.Contains(allowed, v.String(setting)) {
+		return nil, "", fmt.Errorf("%s is not in -D%s; add it there", setting, config.PropertyAllowedOAuthURLs)
+	}
 	u, err = url.Parse(v.String(setting))
 	switch {
 	case err == nil && u.Scheme == "file":
@@ -92,7 +96,7 @@ func (l *loader) oauthClient(v config.Values, m loginModule) (*http.Client, erro
 // keySet returns the configured key set. It downloads nothing, so an unreachable OAuth server cannot prevent a start.
 func (l *loader) keySet(v config.Values, m loginModule, previous *keySet) (*keySet, error) {
 	const setting = "sasl.oauthbearer.jwks.endpoint.url"
-	u, file, err := endpointURL(v, setting)
+	u, file, err := l.endpointURL(v, setting)
 	if err != nil {
 		return nil, err
 	}

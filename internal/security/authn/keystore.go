@@ -37,7 +37,7 @@ func (l *loader) keyPairs(v config.Values) ([]tls.Certificate, error) {
 		origin = "ssl.keystore.key and ssl.keystore.certificate.chain"
 		s, err = parsePEM(key+"\n"+chain, keyPassword, true)
 	case path != "":
-		s, err = l.readStore(v, "ssl.keystore", true)
+		s, err = l.readStore(storeOfSettings(v, "ssl.keystore"), true)
 	default:
 		return nil, nil
 	}
@@ -51,7 +51,7 @@ func (l *loader) keyPairs(v config.Values) ([]tls.Certificate, error) {
 	return pairs, nil
 }
 
-// trusted loads the trust store. It returns none if no trust store is configured.
+// trusted loads the trust store of the settings, or else that of the JVM options. It returns none if there is neither.
 func (l *loader) trusted(v config.Values) ([]*x509.Certificate, error) {
 	path, inline := v.String("ssl.truststore.location"), v.String("ssl.truststore.certificates")
 	var s store
@@ -62,7 +62,11 @@ func (l *loader) trusted(v config.Values) ([]*x509.Certificate, error) {
 		origin = "ssl.truststore.certificates"
 		s, err = parsePEM(inline, "", false)
 	case path != "":
-		s, err = l.readStore(v, "ssl.truststore", false)
+		s, err = l.readStore(storeOfSettings(v, "ssl.truststore"), false)
+	case l.system[config.PropertyTrustStore] != "":
+		file := l.defaultTrustStore()
+		origin = "-D" + config.PropertyTrustStore + " " + file.path
+		s, err = l.readStore(file, false)
 	default:
 		return nil, nil
 	}
@@ -75,19 +79,50 @@ func (l *loader) trusted(v config.Values) ([]*x509.Certificate, error) {
 	return s.certificates, nil
 }
 
-var jksMagic = []byte{0xfe, 0xed, 0xfe, 0xed}
+// A storeFile describes a key store or trust store in a file.
+type storeFile struct {
+	path, format          string
+	password, keyPassword string
+	// formatSetting and passwordSetting tell the user where those values come from.
+	formatSetting, passwordSetting string
+}
 
-// readStore reads the file that the settings with the given prefix describe.
-func (l *loader) readStore(v config.Values, prefix string, withKeys bool) (s store, err error) {
-	data, err := l.read(v.String(prefix + ".location"))
+// storeOfSettings returns the store that the settings with the given prefix describe.
+func storeOfSettings(v config.Values, prefix string) storeFile {
+	return storeFile{
+		path: v.String(prefix + ".location"), format: v.String(prefix + ".type"),
+		password: v.String(prefix + ".password"), keyPassword: v.String("ssl.key.password"),
+		formatSetting: prefix + ".type", passwordSetting: prefix + ".password",
+	}
+}
+
+// defaultTrustStore returns the store that Java trusts where no setting names one.
+func (l *loader) defaultTrustStore() storeFile {
+	return storeFile{
+		path: l.system[config.PropertyTrustStore], format: l.system[config.PropertyTrustStoreType],
+		password:      l.system[config.PropertyTrustStorePassword],
+		formatSetting: "-D" + config.PropertyTrustStoreType, passwordSetting: "-D" + config.PropertyTrustStorePassword,
+	}
+}
+
+var (
+	jksMagic   = []byte{0xfe, 0xed, 0xfe, 0xed}
+	jceksMagic = []byte{0xce, 0xce, 0xce, 0xce}
+)
+
+// convertToJKS is the remedy for stores that Java reads and Stele does not.
+const convertToJKS = "convert it with `keytool -importkeystore -srckeystore FILE -destkeystore NEW.jks -deststoretype JKS`"
+
+// readStore reads a store. Without withKeys, it returns only the certificates that Java would trust.
+func (l *loader) readStore(f storeFile, withKeys bool) (s store, err error) {
+	data, err := l.read(f.path)
 	if err != nil {
 		return store{}, err
 	}
-	password, keyPassword := v.String(prefix+".password"), v.String("ssl.key.password")
 	switch {
-	case strings.EqualFold(v.String(prefix+".type"), "PEM"):
+	case strings.EqualFold(f.format, "PEM"):
 		// Kubernetes and most certificate tools store the key in a file of its own.
-		name, isCertificate := strings.CutSuffix(v.String(prefix+".location"), ".crt")
+		name, isCertificate := strings.CutSuffix(f.path, ".crt")
 		if withKeys && isCertificate && !bytes.Contains(data, []byte("PRIVATE KEY-----")) {
 			key, err := l.read(name + ".key")
 			if err != nil {
@@ -95,16 +130,18 @@ func (l *loader) readStore(v config.Values, prefix string, withKeys bool) (s sto
 			}
 			data = slices.Concat(key, []byte("\n"), data)
 		}
-		return parsePEM(string(data), keyPassword, withKeys)
+		return parsePEM(string(data), f.keyPassword, withKeys)
 	case pemBlock.Match(data):
-		return store{}, fmt.Errorf("the file is in PEM format; set %s.type=PEM", prefix)
+		return store{}, fmt.Errorf("the file is in PEM format; set %s=PEM", f.formatSetting)
+	case bytes.HasPrefix(data, jceksMagic):
+		return store{}, errors.New("the JCEKS format is not supported; " + convertToJKS)
 	case bytes.HasPrefix(data, jksMagic):
-		s, err = parseJKS(data, password, cmp.Or(keyPassword, password), withKeys)
+		s, err = parseJKS(data, f.password, cmp.Or(f.keyPassword, f.password), withKeys)
 	default:
-		s, err = parsePKCS12(data, password, withKeys)
+		s, err = parsePKCS12(data, f.password, withKeys)
 	}
 	if errors.Is(err, pkcs12.ErrIncorrectPassword) {
-		err = fmt.Errorf("%s.password is missing or wrong, or the file is damaged", prefix)
+		err = fmt.Errorf("%s is missing or wrong, or the file is damaged", f.passwordSetting)
 	}
 	return s, err
 }
@@ -147,7 +184,7 @@ func parseJKS(data []byte, password, keyPassword string, withKeys bool) (s store
 		if err != nil {
 			return store{}, fmt.Errorf("entry %s: %w", alias, errKeyPassword)
 		}
-		key, err := x509.ParsePKCS8PrivateKey(entry.PrivateKey)
+		key, err := parsePrivateKey(entry.PrivateKey)
 		if err != nil {
 			return store{}, fmt.Errorf("entry %s: %w", alias, err)
 		}
@@ -158,6 +195,9 @@ func parseJKS(data []byte, password, keyPassword string, withKeys bool) (s store
 
 func parsePKCS12(data []byte, password string, withKeys bool) (s store, err error) {
 	defer recoverInvalid(&err)
+	if data, err = withDefiniteLengths(data, password); err != nil {
+		return store{}, err
+	}
 	if !withKeys {
 		if s.certificates, err = pkcs12.DecodeTrustStore(data, password); err == nil {
 			return s, nil
@@ -178,10 +218,15 @@ func parsePKCS12(data []byte, password string, withKeys bool) (s store, err erro
 	if strings.Contains(chainErr.Error(), "exactly one key bag") {
 		return parseSeveralKeys(data, password, withKeys)
 	}
-	if !errors.Is(err, pkcs12.ErrIncorrectPassword) {
-		err = fmt.Errorf("it is not a usable JKS or PKCS12 file: %w", err)
+	switch {
+	case errors.Is(err, pkcs12.ErrIncorrectPassword):
+		return store{}, err
+	case isNegativeSerial(err) || isNegativeSerial(chainErr):
+		// The library parses the certificates itself, so parseCertificate cannot help.
+		return store{}, fmt.Errorf("a certificate has a negative serial number; %s, or %s", allowNegativeSerials,
+			convertToJKS)
 	}
-	return store{}, err
+	return store{}, fmt.Errorf("it is not a usable JKS or PKCS12 file: %w; if Java can read it, %s", err, convertToJKS)
 }
 
 // parseSeveralKeys reads a PKCS12 file with more than one private key.
@@ -189,7 +234,7 @@ func parseSeveralKeys(data []byte, password string, withKeys bool) (s store, err
 	blocks, err := pkcs12.ToPEM(data, password) //nolint:staticcheck // no other function returns several keys
 	if err != nil {
 		return store{}, errors.New("a PKCS12 file with several private keys can hold only RSA and EC key entries; " +
-			"convert it with `keytool -importkeystore -srckeystore FILE -destkeystore NEW.jks -deststoretype JKS`")
+			convertToJKS)
 	}
 	for _, block := range blocks {
 		var key any
@@ -224,8 +269,8 @@ func trustedEntries(data []byte, password string, leaf *x509.Certificate, others
 	if err == nil || !strings.Contains(err.Error(), javaTrustAttribute) {
 		return nil
 	}
-	for c := leaf; len(others) > 1 && !bytes.Equal(c.RawIssuer, c.RawSubject) &&
-		bytes.Equal(c.RawIssuer, others[0].RawSubject); {
+	for c := leaf; len(others) > 1 && !sameName(c.RawIssuer, c.RawSubject) &&
+		sameName(c.RawIssuer, others[0].RawSubject); {
 		c, others = others[0], others[1:]
 	}
 	return others
@@ -261,7 +306,7 @@ func parsePEM(text, password string, withKeys bool) (s store, err error) {
 		case "EC PRIVATE KEY":
 			key, err = x509.ParseECPrivateKey(der)
 		default:
-			key, err = x509.ParsePKCS8PrivateKey(der)
+			key, err = parsePrivateKey(der)
 		}
 		if err != nil {
 			return store{}, err
@@ -276,8 +321,17 @@ func parsePEM(text, password string, withKeys bool) (s store, err error) {
 	return s, nil
 }
 
+// parsePrivateKey parses an unencrypted PKCS #8 key.
+func parsePrivateKey(der []byte) (any, error) {
+	key, err := x509.ParsePKCS8PrivateKey(der)
+	if err != nil {
+		return nil, fmt.Errorf("%w; %s", err, supportedKeys)
+	}
+	return key, nil
+}
+
 func (s *store) addCertificate(der []byte) error {
-	c, err := x509.ParseCertificate(der)
+	c, err := parseCertificate(der)
 	if err == nil {
 		s.certificates = append(s.certificates, c)
 	}
@@ -292,7 +346,7 @@ func (s store) pairs() (pairs []tls.Certificate, err error) {
 	for _, key := range s.keys {
 		signer, ok := key.(crypto.Signer)
 		if !ok {
-			return nil, fmt.Errorf("a key of type %T cannot be used for TLS", key)
+			return nil, fmt.Errorf("a key of type %T cannot be used for TLS; %s", key, supportedKeys)
 		}
 		public := signer.Public().(interface{ Equal(crypto.PublicKey) bool })
 		at := slices.IndexFunc(s.certificates, func(c *x509.Certificate) bool { return public.Equal(c.PublicKey) })
@@ -305,7 +359,7 @@ func (s store) pairs() (pairs []tls.Certificate, err error) {
 			pair.Certificate = append(pair.Certificate, c.Raw)
 			unused = slices.DeleteFunc(unused, c.Equal)
 			at = slices.IndexFunc(unused, func(issuer *x509.Certificate) bool {
-				return bytes.Equal(issuer.RawSubject, c.RawIssuer) && c.CheckSignatureFrom(issuer) == nil
+				return sameName(issuer.RawSubject, c.RawIssuer) && c.CheckSignatureFrom(issuer) == nil
 			})
 		}
 		pairs = append(pairs, pair)

@@ -61,6 +61,10 @@ func TestStoresOfKeytoolAndOpenSSL(t *testing.T) {
 		"JKS":                        {[]string{store + "keytool.jks", password, keyPassword}, ""},
 		"PKCS12 of OpenSSL":          {[]string{store + "openssl.p12", password, "ssl.keystore.type=pkcs12"}, ""},
 		"PKCS12 declared as JKS":     {[]string{store + "keytool.p12", password}, ""},
+		"PKCS12 of BouncyCastle":     {[]string{store + "bouncycastle.p12", password}, ""},
+		"BouncyCastle trust":         {[]string{trust + "bouncycastle-trust.p12", "ssl.truststore.password=store-secret"}, ""},
+		"wrong BER password":         {[]string{store + "bouncycastle.p12", password + "!"}, "ssl.keystore.password is missing"},
+		"JCEKS":                      {[]string{store + "keytool.jceks", password}, "keytool -importkeystore"},
 		"PKCS12 with two keys":       {[]string{store + "two-keys.p12", password}, ""},
 		"two keys as trust store":    {[]string{trust + "two-keys.p12", "ssl.truststore.password=store-secret"}, ""},
 		"PEM":                        {[]string{key("key.pem"), chain}, ""},
@@ -229,4 +233,36 @@ func TestListenersStoreFileOverridesGlobalInlineStore(t *testing.T) {
 	if m := l.current.Load().tls; !m.trusted[0].Equal(own.Certificate) || !m.pairs[0].Leaf.Equal(own.Certificate) {
 		t.Errorf("the listener trusts %s and is %s", m.trusted[0].Subject, m.pairs[0].Leaf.Subject)
 	}
+}
+
+func TestNegativeSerialNeedsNoGodebugSetting(t *testing.T) {
+	t.Setenv("GODEBUG", "x509negativeserial=0")
+	m, err := newLoader(Env{}).tls(values(t, "ssl.truststore.location=testdata/negative.jks"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, _ := parsePEM(fixture(t, "negative-client.pem"), "", false)
+	wantError(t, m.verifyChain(client.certificates, x509.ExtKeyUsageClientAuth), "")
+	_, err = parsePKCS12([]byte(fixture(t, "negative.p12")), "store-secret", false)
+	wantError(t, err, "godebug x509negativeserial=1")
+}
+
+func TestTrustStoreOfTheJVMAndIssuerInAnotherEncoding(t *testing.T) {
+	ca := pki.NewCA("ca")
+	renamed := *ca.Certificate
+	renamed.RawSubject = bytes.Replace(renamed.RawSubject, []byte("\x13\x02ca"), []byte("\x0c\x02CA"), 1)
+	m, err := newLoader(Env{
+		ReadFile: func(string) ([]byte, error) { return ca.TrustPKCS12("p"), nil },
+		Getenv: config.Sources{
+			Env: []string{"KAFKA_OPTS=-Djavax.net.ssl.trustStore=f -Djavax.net.ssl.trustStorePassword=p"},
+		}.Getenv,
+	}).tls(values(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	verify := func(issuer *pki.Identity) error {
+		return m.verifyChain([]*x509.Certificate{issuer.Issue("client").Certificate}, x509.ExtKeyUsageClientAuth)
+	}
+	wantError(t, verify(&pki.Identity{Key: ca.Key, Certificate: &renamed}), "")
+	wantError(t, verify(pki.NewCA("ca")), "unknown authority")
 }

@@ -283,7 +283,7 @@ func (m *tlsMaterial) certificates() (found []Certificate) {
 			add("keystore", c)
 		}
 		for _, c := range m.trusted {
-			if bytes.Equal(c.RawSubject, chain[len(chain)-1].RawIssuer) {
+			if sameName(c.RawSubject, chain[len(chain)-1].RawIssuer) {
 				add("truststore", c)
 			}
 		}

@@ -47,7 +47,7 @@ func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error
 	if handler == config.UnsecuredLoginHandler || handler == "" && v.String(setting) == "" && mentionsUnsecured(m) {
 		return unsignedTokens(m)
 	}
-	u, file, err := endpointURL(v, setting)
+	u, file, err := l.endpointURL(v, setting)
 	if err != nil {
 		return nil, err
 	}

@@ -65,7 +65,8 @@ func userPrincipal(name string) security.Principal {
 
 // CertificatePrincipal returns the principal of a TLS client, which is anonymous if it sent no certificate.
 func (s *Server) CertificatePrincipal(state tls.ConnectionState) (security.Principal, error) {
-	if len(state.VerifiedChains) == 0 {
+	// A client sends a certificate only if it is asked to, and the handshake then fails unless that is valid.
+	if len(state.PeerCertificates) == 0 {
 		return security.Anonymous, nil
 	}
 	name, err := s.subjects.user(subjectName(state.PeerCertificates[0]))

@@ -18,8 +18,13 @@ import (
 type tlsMaterial struct {
 	pairs      []tls.Certificate
 	trusted    []*x509.Certificate
-	base       *tls.Config // versions, cipher suites and roots
+	anchors    *x509.CertPool // trusted, as made by newAnchors; nil for the CAs of the operating system
+	base       *tls.Config    // versions, cipher suites and roots
 	verifyHost bool
+	// restrictedSuites holds the allowed TLS 1.3 suites if base disables TLS 1.3 only because they lack Go's favourite.
+	restrictedSuites []uint16
+	// lacksPreferredSuite is set if ssl.cipher.suites excludes that favourite, TLS_AES_128_GCM_SHA256.
+	lacksPreferredSuite bool
 }
 
 // defaultSuites are the TLS 1.2 suites with forward secrecy and authenticated encryption.
@@ -44,12 +49,14 @@ func (l *loader) tls(v config.Values) (m *tlsMaterial, err error) {
 		for _, c := range m.trusted {
 			m.base.RootCAs.AddCert(c)
 		}
+		m.anchors = newAnchors(m.trusted)
 	}
-	return m, l.negotiable(v, m.base)
+	return m, l.negotiable(v, m)
 }
 
-// negotiable sets the versions and cipher suites of c.
-func (l *loader) negotiable(v config.Values, c *tls.Config) error {
+// negotiable sets the versions and cipher suites of m.
+func (l *loader) negotiable(v config.Values, m *tlsMaterial) error {
+	c := m.base
 	protocols := v.List("ssl.enabled.protocols")
 	if len(protocols) == 0 {
 		protocols = []string{"TLSv1.2", "TLSv1.3"}
@@ -67,14 +74,19 @@ func (l *loader) negotiable(v config.Values, c *tls.Config) error {
 	if names := v.List("ssl.cipher.suites"); len(names) > 0 {
 		var modern []uint16
 		c.CipherSuites, modern = l.cipherSuites(names)
-		// Go prefers this suite and cannot disable it, so without it most TLS 1.3 handshakes would have to be rejected.
-		preferred := slices.Contains(modern, tls.TLS_AES_128_GCM_SHA256)
-		if v13 && len(modern) > 0 && !preferred {
-			l.warnings = append(l.warnings, "ssl.cipher.suites lacks TLS_AES_128_GCM_SHA256, so TLS 1.3 is disabled")
-		}
-		if v12, v13 = v12 && len(c.CipherSuites) > 0, v13 && preferred; !v12 && !v13 {
+		v12, v13 = v12 && len(c.CipherSuites) > 0, v13 && len(modern) > 0
+		if !v12 && !v13 {
 			return errors.New("ssl.cipher.suites has no usable suite for the versions in ssl.enabled.protocols; " +
 				"add TLS_AES_128_GCM_SHA256 for TLS 1.3, or an ECDHE suite for TLS 1.2")
+		}
+		// Go cannot disable a suite of TLS 1.3, and as a server it selects this one whenever the client offers it. Such a
+		// handshake has to be rejected, so TLS 1.2 is the better choice where it is available.
+		m.lacksPreferredSuite = !slices.Contains(modern, tls.TLS_AES_128_GCM_SHA256)
+		if v12 && v13 && m.lacksPreferredSuite {
+			v13, m.restrictedSuites = false, modern
+			l.warnings = append(l.warnings, "ssl.cipher.suites lacks TLS_AES_128_GCM_SHA256, so TLS 1.3 is disabled "+
+				"except for clients that offer only the listed suites; other connections use TLS 1.2. Add that suite "+
+				"to use TLS 1.3 everywhere")
 		}
 		c.VerifyConnection = func(s tls.ConnectionState) error {
 			if s.Version == tls.VersionTLS13 && !slices.Contains(modern, s.CipherSuite) {
@@ -116,29 +128,68 @@ func (m *tlsMaterial) serverConfig(clientAuth string) (*tls.Config, error) {
 		return nil, errors.New("TLS needs a certificate; set ssl.keystore.location, or ssl.keystore.key and " +
 			"ssl.keystore.certificate.chain")
 	}
+	if m.lacksPreferredSuite && m.base.MinVersion == tls.VersionTLS13 {
+		return nil, errors.New("ssl.cipher.suites has no usable suite for most clients and for other nodes, because " +
+			"Stele selects TLS_AES_128_GCM_SHA256 whenever a TLS 1.3 client offers it; add that suite, or enable " +
+			"TLSv1.2 with a suite such as TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384 (ECDSA for an EC key)")
+	}
 	c := m.base.Clone()
 	c.Certificates, c.ClientCAs = m.pairs, c.RootCAs
+	// Go's own verification cannot match the names of issuers as Java does, so VerifyConnection replaces it. ClientCAs
+	// only tells clients which certificate to send.
 	switch strings.ToLower(strings.TrimSpace(clientAuth)) {
 	case "required":
-		c.ClientAuth = tls.RequireAndVerifyClientCert
+		c.ClientAuth = tls.RequireAnyClientCert
 	case "requested":
-		c.ClientAuth = tls.VerifyClientCertIfGiven
+		c.ClientAuth = tls.RequestClientCert
+	}
+	c.VerifyConnection = m.verifyPeer(func(chain []*x509.Certificate) error {
+		if len(chain) == 0 { // Go has already rejected the client if ClientAuth requires a certificate
+			return nil
+		}
+		return m.verifyChain(chain, x509.ExtKeyUsageClientAuth)
+	})
+	if len(m.restrictedSuites) > 0 {
+		withTLS13 := c.Clone()
+		withTLS13.MaxVersion = tls.VersionTLS13
+		c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if offersOnly(hello, m.restrictedSuites) {
+				return withTLS13, nil
+			}
+			return nil, nil
+		}
 	}
 	return c, nil
+}
+
+// offersOnly reports whether a client offers TLS 1.3, and Go can select only one of the allowed suites for it.
+func offersOnly(hello *tls.ClientHelloInfo, allowed []uint16) bool {
+	offered := slices.DeleteFunc(
+		[]uint16{tls.TLS_AES_128_GCM_SHA256, tls.TLS_AES_256_GCM_SHA384, tls.TLS_CHACHA20_POLY1305_SHA256},
+		func(suite uint16) bool { return !slices.Contains(hello.CipherSuites, suite) })
+	forbidden := func(suite uint16) bool { return !slices.Contains(allowed, suite) }
+	return len(offered) > 0 && !slices.ContainsFunc(offered, forbidden)
 }
 
 // clientConfig returns the configuration for a connection to host.
 func (m *tlsMaterial) clientConfig(host string) *tls.Config {
 	c := m.base.Clone()
-	c.ServerName, c.Certificates = host, m.pairs
+	c.ServerName, c.GetClientCertificate = host, m.clientCertificate
 	// Go's own verification can neither omit the host name nor match it as Java does, so VerifyConnection replaces it.
 	c.InsecureSkipVerify = true
-	c.VerifyConnection = func(s tls.ConnectionState) error {
-		err := m.verifyChain(s.PeerCertificates, x509.ExtKeyUsageServerAuth)
-		if err == nil && m.verifyHost {
-			err = verifyHost(s.PeerCertificates[0], host)
+	c.VerifyConnection = m.verifyPeer(func(chain []*x509.Certificate) error {
+		if err := m.verifyChain(chain, x509.ExtKeyUsageServerAuth); err != nil || !m.verifyHost {
+			return err
 		}
-		if err != nil {
+		return verifyHost(chain[0], host)
+	})
+	return c
+}
+
+// verifyPeer returns a VerifyConnection function that checks the peer's certificates and then the cipher suite.
+func (m *tlsMaterial) verifyPeer(check func(chain []*x509.Certificate) error) func(tls.ConnectionState) error {
+	return func(s tls.ConnectionState) error {
+		if err := check(s.PeerCertificates); err != nil {
 			return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
 		}
 		if m.base.VerifyConnection != nil {
@@ -146,20 +197,41 @@ func (m *tlsMaterial) clientConfig(host string) *tls.Config {
 		}
 		return nil
 	}
-	return c
 }
 
-// verifyChain verifies a chain, which must not be empty, against the trust store.
-func (m *tlsMaterial) verifyChain(chain []*x509.Certificate, usage x509.ExtKeyUsage) error {
-	options := x509.VerifyOptions{
-		Roots: m.base.RootCAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage},
+// clientCertificate selects the key pair that a server asks for. Go's own selection compares the names of issuers byte
+// by byte.
+func (m *tlsMaterial) clientCertificate(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	anyIssuer := *request
+	anyIssuer.AcceptableCAs = nil
+	issuedByAcceptableCA := func(c *x509.Certificate) bool {
+		return slices.ContainsFunc(request.AcceptableCAs, func(name []byte) bool { return sameName(name, c.RawIssuer) })
 	}
-	for _, c := range chain[1:] {
-		options.Intermediates.AddCert(c)
+	var expired error
+	for i, pair := range m.pairs {
+		acceptable := len(request.AcceptableCAs) == 0 || slices.ContainsFunc(chainOf(pair), issuedByAcceptableCA)
+		switch {
+		case !acceptable || anyIssuer.SupportsCertificate(&pair) != nil:
+		case time.Now().After(pair.Leaf.NotAfter):
+			expired = &expiredError{pair.Leaf.NotAfter}
+		default:
+			return &m.pairs[i], nil
+		}
 	}
-	_, err := chain[0].Verify(options)
-	return err
+	return &tls.Certificate{}, expired // the server decides whether it accepts a client without a certificate
 }
+
+// expiredError ends a handshake in which the client could only send an expired certificate. The server would reject
+// that with an alert that does not say why.
+type expiredError struct{ at time.Time }
+
+func (e *expiredError) Error() string {
+	return fmt.Sprintf("the client certificate expired at %s: renew the one in ssl.keystore.location",
+		e.at.UTC().Format(time.RFC3339))
+}
+
+// Explanation makes package diagnose show the error as it is.
+func (e *expiredError) Explanation() string { return e.Error() }
 
 // verifyHost falls back to the common name if the certificate has no DNS names. Java does, and key stores that were
 // made with keytool's defaults depend on it.
@@ -179,6 +251,9 @@ func (m *tlsMaterial) handshake(ctx context.Context, conn net.Conn, address stri
 	if err == nil {
 		err = secured.HandshakeContext(ctx)
 	}
+	if isNegativeSerial(err) {
+		err = &negativeSerialError{err}
+	}
 	if err != nil {
 		_ = conn.Close() // the handshake error is the one to report
 		return nil, &HandshakeError{Address: address, Err: err}
@@ -194,19 +269,17 @@ func (l *Listener) SecureAnonymously(ctx context.Context, conn net.Conn, address
 	host, _, _ := net.SplitHostPort(address) // the dial has accepted it
 	c := m.clientConfig(host)
 	verify := c.VerifyConnection
-	c.Certificates, c.VerifyConnection = nil, func(s tls.ConnectionState) error {
-		byIssuers := *m
-		byIssuers.base = m.base.Clone()
-		byIssuers.base.RootCAs = x509.NewCertPool()
+	c.GetClientCertificate, c.VerifyConnection = nil, func(s tls.ConnectionState) error {
+		var issuers []*x509.Certificate
 		for _, pair := range m.pairs {
 			chain := chainOf(pair)
 			if chain[0].Equal(s.PeerCertificates[0]) {
 				return nil
 			}
-			for _, issuer := range chain[1:] {
-				byIssuers.base.RootCAs.AddCert(issuer)
-			}
+			issuers = append(issuers, chain[1:]...)
 		}
+		byIssuers := *m
+		byIssuers.anchors = newAnchors(issuers)
 		if byIssuers.clientConfig(host).VerifyConnection(s) == nil {
 			return nil
 		}
@@ -238,13 +311,14 @@ func RejectedByTLS(err error) bool {
 	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
 	_, notTLS := errors.AsType[tls.RecordHeaderError](err)
 	op, _ := errors.AsType[*net.OpError](err)
-	return unverified || notTLS || op != nil && (op.Op == "remote error" || op.Op == "local error")
+	_, expired := errors.AsType[*expiredError](err)
+	return unverified || notTLS || expired || op != nil && (op.Op == "remote error" || op.Op == "local error")
 }
 
 // chainOf parses the certificates of a key pair, all of which have been parsed before.
 func chainOf(pair tls.Certificate) (chain []*x509.Certificate) {
 	for _, raw := range pair.Certificate {
-		c, _ := x509.ParseCertificate(raw)
+		c, _ := parseCertificate(raw)
 		chain = append(chain, c)
 	}
 	return chain

@@ -1,0 +1,40 @@
+package node
+
+import (
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/security/authn"
+)
+
+// ListenerReport is the result of loading one listener's TLS and SASL configuration.
+type ListenerReport struct {
+	Name string
+	// Err would stop the start. The other fields are then empty.
+	Err      error
+	Warnings []string
+	// Own and Clients are the results of authn.Listener.Incompatibilities.
+	Own, Clients []authn.Incompatibility
+}
+
+// CheckListeners loads the key stores, trust stores, keytabs and JAAS files of the node that c configures, as its start
+// would. It binds no port, contacts no server and changes nothing, so Kafka may be running with the same files.
+func CheckListeners(c *config.Broker) (reports []ListenerReport) {
+	opts := Options{}.withDefaults()
+	n := &Node{config: c, fs: opts.FS, opts: opts}
+	uses, _ := n.listenerUses()
+	for _, o := range uses {
+		if o.Protocol == config.Plaintext {
+			continue
+		}
+		o.Metadata, o.Env = metadata.EmptyImage, n.securityEnv()
+		report := ListenerReport{Name: o.Name}
+		l, err := authn.NewListener(o, c)
+		if report.Err = err; err == nil {
+			report.Warnings = l.Warnings()
+			report.Own, report.Clients = l.Incompatibilities()
+			l.Close()
+		}
+		reports = append(reports, report)
+	}
+	return reports
+}
