@@ -219,7 +219,7 @@ func TestR21_restore_of_a_secured_cluster(t *testing.T) {
 	}
 
 	old.send(old.client(), "zombie", "zombie")
-	old.await("tier status", 1, "newer owner")
+	old.await("tier status", 1, "taken over by a cluster of incarnation 1")
 	old.expect("topic delete orders", 0)
 	old.Stop()
 	n.await("tier verify orders --data", 0, "orders 0 0-4")
