@@ -198,6 +198,9 @@ func (l *Log) leaderMayAppend(leaderEpoch int32, o *AppendOptions) error {
 }
 
 func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*producer.BatchMetadata, error) {
+	if l.leo == 0 {
+		l.producers.Complete = true // the partition has never had a record
+	}
 	if !b.HasProducerID() {
 		return nil, nil
 	}

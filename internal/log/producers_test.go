@@ -61,10 +61,52 @@ func TestS034_five_batches_remembered(t *testing.T) {
 	}
 }
 
+// expireAProducer writes a batch and removes the state of its producer. From then on, an unknown producer may start at
+// any sequence.
+func (x *tester) expireAProducer() {
+	x.append(idempotent(999, 0, 0, 1, false))
+	x.log.mu.Lock()
+	defer x.log.mu.Unlock()
+	x.log.producers.Expire(math.MaxInt64, 0)
+}
+
+// A producer without state must start at sequence 0 (KAFKA-15591), unless the log may have lost its state.
+func TestAnUnknownProducerMayContinueItsSequenceOnlyIfStateMayBeLost(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		history  func(*tester)
+		accepted bool
+	}{
+		"an empty log":            {func(*tester) {}, false},
+		"another producer's data": {func(x *tester) { x.append(idempotent(2, 0, 0, 1, false)) }, false},
+		"an expired producer":     {(*tester).expireAProducer, true},
+		"a restart": {func(x *tester) {
+			x.append(idempotent(2, 0, 0, 1, false))
+			x.crash(vfs.LoseNothing, 0).open()
+		}, true},
+		"a log that restarts above its old end": {func(x *tester) {
+			x.append(idempotent(1, 0, 0, 1, false))
+			if err := x.log.TruncateFullyAndStartAt(100, "test"); err != nil {
+				t.Fatal(err)
+			}
+		}, true},
+	} {
+		x := newTester(t, Config{}).open()
+		c.history(x)
+		_, err := x.try(idempotent(1, 0, 5, 1, false), 0, AppendOptions{})
+		if c.accepted && err != nil {
+			t.Errorf("after %s: %v; want sequence 5 to be accepted", name, err)
+		} else if !c.accepted && !errors.Is(err, producer.ErrOutOfOrderSequence) {
+			t.Errorf("after %s: %v; want sequence 5 to be out of order", name, err)
+		}
+	}
+}
+
 // Sequence numbers wrap from math.MaxInt32 to 0.
 func TestS035_sequence_wraps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
+	x.expireAProducer()
 	x.append(idempotent(1, 0, math.MaxInt32-1, 4, false))
 	x.append(idempotent(1, 0, 2, 1, false))
 	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err,

@@ -236,7 +236,7 @@ func TestTruncateFullyAndStartAt(t *testing.T) {
 				t.Errorf("%s: [%d,%d) hw %d epochs %v", when, v.LogStartOffset, v.EndOffset, v.HighWatermark, v.Epochs)
 			}
 			v.Release()
-			if info := x.append(idempotent(7, 0, 33, 1, false)); info.BaseOffset != at {
+			if info := x.append(idempotent(7, 0, int32(at), 1, false)); info.BaseOffset != at {
 				t.Errorf("%s: next append at %d", when, info.BaseOffset)
 			}
 			if err := x.log.TruncateFullyAndStartAt(at, "again"); err != nil {

@@ -136,6 +136,7 @@ func TestVerificationOff(t *testing.T) {
 		c := DefaultConfig()
 		c.TxnVerificationStrict = strict
 		x := newTester(t, c).open()
+		x.expireAProducer()
 		five := idempotent(1, 0, 5, 1, true)
 		if _, err := x.verified(five, x.guarded(five, true)); !errors.Is(err, producer.ErrOutOfOrderSequence) {
 			t.Errorf("strict %t: version 2 begins at 5: %v", strict, err)

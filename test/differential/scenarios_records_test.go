@@ -292,23 +292,23 @@ func idempotencePlay(l *lane) {
 	send(topic, id, 1, 1, 1)  // next sequence
 	send(topic, id, 1, -1, 1) // no sequence
 	send(topic, id, -1, 0, 1) // no epoch
-	send(other, id, 1, 7, 1)  // unknown producer, nonzero sequence
+	// Unknown producers start at 0. On a new partition, Kafka 4.4 accepts any sequence and Stele does not (KAFKA-15591).
+	send(other, id, 1, 0, 8)
 	send(other, id, 1, 8, 1)
-	send(other, 700000+int64(l.rng.IntN(1000)), 0, 3, 1)
+	send(other, 700000+int64(l.rng.IntN(1000)), 0, 0, 1)
 	send(other, 800000+int64(l.rng.IntN(1000)), 5, 0, 1)
 	send(other, id, 1, math.MaxInt32, 1)
 	two := append(idempotent(id, 1, 9, 1), idempotent(id, 1, 10, 1)...)
 	l.do(l.version(0, 3), produceRequest(-1, other, 0, two))
-	wrap := l.fresh("producer")
-	l.keep("producer:"+wrap, initID(nil), func(resp kmsg.Response) int64 {
+	second := l.fresh("producer")
+	l.keep("producer:"+second, initID(nil), func(resp kmsg.Response) int64 {
 		return resp.(*kmsg.InitProducerIDResponse).ProducerID
 	})
-	send(other, producer(wrap), 0, math.MaxInt32-1, 2)
-	send(other, producer(wrap), 0, 0, 2)
-	send(other, producer(wrap), 0, 2, 1)
+	send(other, producer(second), 0, 0, 2)
+	send(other, producer(second), 0, 2, 1)
 	for codec := record.None; codec <= record.Zstd; codec++ {
 		l.do(l.version(0, 3), produceRequest(-1, other, 0, batch(record.BuilderOptions{
-			Codec: codec, Producer: &record.Producer{ID: producer(wrap), Epoch: 0, BaseSequence: 3 + 2*int32(codec)},
+			Codec: codec, Producer: &record.Producer{ID: producer(second), Epoch: 0, BaseSequence: 3 + 2*int32(codec)},
 		}, some(2, stamp)...)))
 	}
 	l.do(l.version(1, 10), fetchRequest(fetchAt{topic, 0, 0}, fetchAt{other, 0, 0}))

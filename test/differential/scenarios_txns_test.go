@@ -170,9 +170,9 @@ func producersPlay(l *lane) {
 		}
 	}
 	l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(producer(name), 3, 0, 4)))
-	l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(l.anybody(), 2, 5, 1)))
+	l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(l.anybody(), 2, 0, 1)))
 	l.do(l.version(0, 3), produceRequest(-1, topic, 0, batch(record.BuilderOptions{
-		Producer: &record.Producer{ID: l.anybody(), Epoch: 0, BaseSequence: math.MaxInt32},
+		Producer: &record.Producer{ID: l.anybody(), Epoch: 0, BaseSequence: 0},
 	}, some(2, stamp)...)))
 	l.do(l.version(0, 3), produceRequest(-1, topic, 0, plain(2, stamp)))
 	describe()

@@ -74,6 +74,21 @@ func TestS033_sequences(t *testing.T) {
 	}
 }
 
+// A producer's first request can be rejected while a new partition is being created, and its second one accepted. If
+// the second batch were stored, every retry of the first would be out of order, and its records lost (KAFKA-15591).
+func TestABatchThatOvertakesTheFirstIsRejectedOnANewPartition(t *testing.T) {
+	t.Parallel()
+	c := shared(t).dial(t)
+	tp := c.topic(1)
+	// The first producer finds the partition empty, and the second finds only the records of the first.
+	for _, base := range []int64{0, 2} {
+		id := c.producerID()
+		c.wantAppend(tp, idempotent(id, 0, 1, 1), 45, -1)
+		c.wantAppend(tp, idempotent(id, 0, 0, 1), 0, base)
+		c.wantAppend(tp, idempotent(id, 0, 1, 1), 0, base+1)
+	}
+}
+
 // TestB062_rejected_batch_keeps_the_sequence: a batch rejected for its CRC, acks or partition does not advance the
 // producer's sequence.
 func TestB062_rejected_batch_keeps_the_sequence(t *testing.T) {

@@ -72,6 +72,9 @@ type Table struct {
 	ByID         map[int64]*State
 	Open         []openTxn // sorted by first offset
 	unreplicated []closedTxn
+	// Complete is set while the table is known to have every producer that ever wrote to the partition. It is not
+	// stored, so a table that is loaded or rebuilt does not have it.
+	Complete bool
 }
 
 // FirstUnstable returns the first offset of the earliest transaction that is ongoing or has an unreplicated marker.
@@ -155,7 +158,10 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 		return nil, &OutOfOrderSequenceError{b.ProducerID(), e, o.MaxFirstSequence, first, last}
 	}
 	if st == nil {
-		if first != 0 && o.TxnV2 {
+		// An unknown producer may continue a sequence whose state has expired. If no state was ever removed, its first
+		// batch is still to come, and would be rejected for good once this one is stored (KAFKA-15591).
+		mustStartAtZero := p.Complete || o.TxnV2
+		if first != 0 && mustStartAtZero {
 			return nil, &OutOfOrderSequenceError{b.ProducerID(), e, 0, first, last}
 		}
 		return nil, nil
@@ -284,6 +290,7 @@ func (p *Table) Expire(nowMs, expirationMs int64) int {
 	for id, st := range p.ByID {
 		if st.TxnFirstOffset < 0 && nowMs-st.LastSeen >= expirationMs {
 			delete(p.ByID, id)
+			p.Complete = false
 			n++
 		}
 	}
