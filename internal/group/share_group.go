@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/shard"
@@ -181,6 +182,8 @@ type softShare struct {
 	busyUntil         time.Time
 	initializingSince time.Time // zero unless subscribed partitions lack state
 	verified          time.Time // of the last ShareHeartbeatReply.Verify
+	// original holds the partitions of the last ShareHeartbeatReply.Initialize that belong to topics new to the group.
+	original map[kafka.TopicIDPartition]bool
 }
 
 func (sg ShareGroups) soft(id string) *softShare {

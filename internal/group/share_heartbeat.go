@@ -20,6 +20,9 @@ type ShareHeartbeatReply struct {
 	// Initialize lists partitions that the caller must initialize at the share coordinators, and then report with
 	// ShareGroups.Initialized. A later heartbeat lists those that it does not report.
 	Initialize ShareWork
+	// Added holds the partitions of Initialize that were added to a topic which the group already consumes. They start
+	// at offset 0: with share.auto.offset.reset=latest, records written before their first fetch would be skipped.
+	Added map[kafka.TopicIDPartition]bool
 	// Verify lists initialized partitions. The caller must initialize those whose state has been lost.
 	Verify []kafka.TopicIDPartition
 }
@@ -218,6 +221,7 @@ func (b *shareHeartbeat) refresh(resubscribed bool) (epoch int32, initializing b
 	if len(missing) > 0 && !b.now.Before(soft.busyUntil) &&
 		b.s.held.Admits(b.client.name(), int64(8*len(missing))) {
 		soft.busyUntil = b.now.Add(ShareWorkTimeout)
+		b.reply.Added, soft.original = state.classify(missing, soft.original)
 		state.begin(missing)
 		b.reply.Initialize = ShareWork{StateEpoch: value.Epoch, Partitions: missing}
 	}

@@ -2,6 +2,8 @@ package group
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -136,6 +138,9 @@ func describeShareReply(r *ShareHeartbeatReply) string {
 	}
 	if r.Verify != nil {
 		text += " verify=" + sharePartitionWords(r.Verify)
+	}
+	if len(r.Added) > 0 {
+		text += " added=" + sharePartitionWords(slices.SortedFunc(maps.Keys(r.Added), comparePartitions))
 	}
 	return text + shareWorkWords("initialize", r.Initialize)
 }

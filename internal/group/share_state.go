@@ -73,6 +73,27 @@ func (s shareState) begin(partitions []kafka.TopicIDPartition) {
 	}
 }
 
+// classify divides partitions that lack state into those that were added to a topic which the group already consumes,
+// and the original partitions of a topic that is new to the group. earlier holds the original partitions of the previous
+// attempt: if it succeeded in part, the rest must not be taken for added partitions.
+func (s shareState) classify(
+	missing []kafka.TopicIDPartition, earlier map[kafka.TopicIDPartition]bool,
+) (added, original map[kafka.TopicIDPartition]bool) {
+	consumed := map[kafka.UUID]bool{}
+	for p := range s.initialized() {
+		consumed[p.TopicID] = true
+	}
+	added, original = map[kafka.TopicIDPartition]bool{}, map[kafka.TopicIDPartition]bool{}
+	for _, p := range missing {
+		if consumed[p.TopicID] && !earlier[p] {
+			added[p] = true
+		} else {
+			original[p] = true
+		}
+	}
+	return added, original
+}
+
 // writeState writes state if it differs from the group's.
 func (sg ShareGroups) writeState(g *shareGroup, state shareState, fx *Effects) {
 	name := func(id kafka.UUID) string {

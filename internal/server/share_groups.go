@@ -54,6 +54,11 @@ func (a *brokerAPI) shareGroupHeartbeat(
 	}
 	if work := reply.Initialize; len(work.Partitions) > 0 {
 		reqs := shareRequests(share.Initialize, req.GroupID, work, clientOf(r))
+		for i, p := range work.Partitions {
+			if reply.Added[p] {
+				reqs[i].StartOffset = 0
+			}
+		}
 		// A later heartbeat retries the partitions that fail.
 		_, _ = a.initializeShares(r.Context(), heartbeatStateTimeout, req.GroupID, reqs, share.ErrFencedStateEpoch)
 	}

@@ -25,7 +25,7 @@ type Request struct {
 	Forgotten          []kafka.TopicIDPartition
 	MaxWait            time.Duration
 	MinBytes, MaxBytes int
-	MaxRecords         int // no records are fetched unless it is positive
+	MaxRecords         int
 	BatchSize          int
 	Exact              bool   // the acquire mode is record_limit
 	Client             string // names the client for its share of the memory
@@ -33,6 +33,9 @@ type Request struct {
 	// OnDisconnect arranges for f to run on its own goroutine when the connection closes, unless stop is called first.
 	OnDisconnect func(f func()) (stop func() bool)
 }
+
+// wantsRecords reports whether a fetch may acquire records. A client sets a limit to 0 to only acknowledge.
+func (r *Request) wantsRecords() bool { return r.MaxRecords > 0 && r.MaxBytes > 0 }
 
 // A RequestPartition is a partition in a request. ShareFetch adds it to the session.
 type RequestPartition struct {
@@ -190,7 +193,7 @@ func (f *fetcher) run(ctx context.Context) {
 	if done, _ := f.attempt(expired); done || expired {
 		return
 	}
-	f.waiter = &waiter{woken: make(chan struct{}, 1), choosy: f.req.MinBytes > 1 || f.req.MaxRecords <= 0}
+	f.waiter = &waiter{woken: make(chan struct{}, 1), choosy: f.req.MinBytes > 1 || !f.req.wantsRecords()}
 	f.each(func(p *partition) { p.watch(f.waiter) })
 	defer f.each(func(p *partition) { p.leave(f.waiter) })
 	timer := time.NewTimer(wait)
@@ -260,11 +263,14 @@ func (f *fetcher) reopen() {
 func (f *fetcher) attempt(last bool) (done, pending bool) {
 	f.reopen()
 	req := f.req
+	if !req.wantsRecords() {
+		return f.failed, false
+	}
 	q := quota{
 		Claim: share.Claim{
 			Member: f.member, MaxRecords: int64(req.MaxRecords), Exact: req.Exact, BatchSize: int64(req.BatchSize),
 		},
-		bytes: max(0, min(req.MaxBytes, f.m.o.MaxBytes)), first: true, connection: req.Connection,
+		bytes: min(req.MaxBytes, f.m.o.MaxBytes), first: true, connection: req.Connection,
 	}
 	if missing := min(req.MinBytes, q.bytes); missing > 1 && !last && !f.failed {
 		f.each(func(p *partition) { missing -= p.readable(max(missing, 0), req.Connection) })

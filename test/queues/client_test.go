@@ -35,6 +35,8 @@ type queue struct {
 	id    [16]byte
 	conn  *wire.Conn
 	lines []string
+
+	partition int32 // to which records are written, and from which they are fetched
 }
 
 func (q *queue) dial() *wire.Conn {
@@ -116,20 +118,28 @@ func newQueue(t *testing.T, addr, name string, groupSettings ...string) *queue {
 	resource := kmsg.IncrementalAlterConfigsRequestResource{
 		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: name,
 	}
-	for _, setting := range append(groupSettings, "share.auto.offset.reset=earliest") {
+	values := map[string]string{"share.auto.offset.reset": "earliest"}
+	for _, setting := range groupSettings {
 		key, value, _ := strings.Cut(setting, "=")
+		values[key] = value
+	}
+	for key, value := range values {
 		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
 			Name: key, Value: &value,
 		})
 	}
 	q.must(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}})
 	// The broker applies metadata in order, so it has the settings once it knows the topic.
-	q.id = q.must(&kmsg.CreateTopicsRequest{TimeoutMillis: 30_000, Topics: []kmsg.CreateTopicsRequestTopic{
-		{Topic: name, NumPartitions: 1, ReplicationFactor: 1},
-	}}).(*kmsg.CreateTopicsResponse).Topics[0].TopicID
+	q.createTopic()
 	q.must(&kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{name}})
 	q.until(q.heartbeat("first", 0), func(s string) bool { return strings.Contains(s, "Partitions=[0]") })
 	return q
+}
+
+func (q *queue) createTopic() {
+	q.id = q.must(&kmsg.CreateTopicsRequest{TimeoutMillis: 30_000, Topics: []kmsg.CreateTopicsRequestTopic{
+		{Topic: q.name, NumPartitions: 1, ReplicationFactor: 1},
+	}}).(*kmsg.CreateTopicsResponse).Topics[0].TopicID
 }
 
 func (q *queue) heartbeat(member string, epoch int32) *kmsg.ShareGroupHeartbeatRequest {
@@ -154,7 +164,7 @@ func (q *queue) produceBatch(opts record.BuilderOptions, size int) {
 		}
 	}
 	req := &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 30_000, Topics: []kmsg.ProduceRequestTopic{
-		{TopicID: q.id, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}},
+		{TopicID: q.id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: q.partition, Records: b.Bytes()}}},
 	}}
 	if opts.Transactional {
 		req.TransactionID = &q.name
@@ -190,7 +200,9 @@ func (s *session) request(limit int32, acks ...batch) *kmsg.ShareFetchRequest {
 		GroupID: &s.name, MemberID: &s.member, ShareSessionEpoch: s.epoch, MaxWaitMillis: 20_000, MinBytes: 1,
 		MaxBytes: 1 << 20, MaxRecords: limit, BatchSize: limit,
 		Topics: []kmsg.ShareFetchRequestTopic{
-			{TopicID: s.id, Partitions: []kmsg.ShareFetchRequestTopicPartition{{AcknowledgementBatches: acks}}},
+			{TopicID: s.id, Partitions: []kmsg.ShareFetchRequestTopicPartition{
+				{Partition: s.partition, AcknowledgementBatches: acks},
+			}},
 		},
 	}
 }

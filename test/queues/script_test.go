@@ -37,6 +37,8 @@ func transcript(t *testing.T, addr string) (lines []string) {
 		{"deletion", deletedRecords, nil},
 		{"offsets", offsetAdministration, nil},
 		{"state", coordinatorState, nil},
+		{"bytes", byteLimit, nil},
+		{"growth", addedPartitions, []string{"share.auto.offset.reset=latest"}},
 		{"letters", deadLetters, []string{
 			"errors.deadletterqueue.topic.name=dlq.letters", "errors.deadletterqueue.copy.record.enable=true",
 		}},
@@ -159,6 +161,43 @@ func acquireModes(q *queue) {
 	a.poll("at the lock limit")
 	a.acknowledge("accept", ack(0, 99, accept))
 	a.note("batch size", a.send(with(a.request(500), func(r *kmsg.ShareFetchRequest) { r.BatchSize = 5 })))
+}
+
+func byteLimit(q *queue) {
+	q.produce(1, 1, 1)
+	a := q.session("a")
+	limited := func(maxBytes, maxWaitMillis int32) string {
+		req := a.request(10)
+		req.MaxBytes, req.MaxWaitMillis = maxBytes, maxWaitMillis
+		return a.send(req)
+	}
+	a.note("one byte", limited(1, 20_000))
+	a.note("no bytes", limited(0, 100))
+	a.note("the rest", limited(1<<20, 20_000))
+}
+
+// addedPartitions shows where a group with share.auto.offset.reset=latest starts in partitions that are new to it.
+func addedPartitions(q *queue) {
+	// rejoin waits until the member is assigned the partitions, and returns a new session.
+	rejoin := func(partitions string) *session {
+		q.until(q.heartbeat("first", 0), func(s string) bool { return strings.Contains(s, "Partitions="+partitions) })
+		return q.session("first")
+	}
+	q.produce(3)
+	q.session("first").poll("records from before the subscription")
+
+	q.must(&kmsg.CreatePartitionsRequest{
+		TimeoutMillis: 30_000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: q.name, Count: 2}},
+	})
+	q.partition = 1
+	q.produce(10)
+	rejoin("[0 1]").fetch("records of an added partition", 100)
+
+	q.must(&kmsg.DeleteTopicsRequest{TimeoutMillis: 30_000, Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: q.id}}})
+	q.createTopic()
+	q.partition = 0
+	q.produce(5)
+	rejoin("[0]").poll("records of a recreated topic")
 }
 
 func deliveryLimit(q *queue) {
