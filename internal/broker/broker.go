@@ -86,7 +86,9 @@ type Broker struct {
 	assignments *assignments
 	inSync      *isrChanges
 
-	image     atomic.Pointer[metadata.Image]
+	image atomic.Pointer[metadata.Image]
+	// replaced holds a channel that is closed when the next image is published.
+	replaced  atomic.Pointer[chan struct{}]
 	published chan struct{} // closed when the first image is published
 	shown     chan struct{} // closed once a published image has this incarnation unfenced
 	failed    chan error    // holds the first fatal error
@@ -101,6 +103,7 @@ func New(opts Options) *Broker {
 	}
 	b := &Broker{opts: opts, published: make(chan struct{}), shown: make(chan struct{}), failed: make(chan error, 1)}
 	b.image.Store(metadata.EmptyImage())
+	b.replaced.Store(new(make(chan struct{})))
 	b.builder = newImageBuilder(b.registered, b.publish)
 	b.builder.observe = b.notePrevious
 	b.observer = newObserver(&b.opts, b.builder.apply, b.builder.restore)
@@ -244,6 +247,7 @@ func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 		}
 	}
 	b.image.Store(image)
+	close(*b.replaced.Swap(new(make(chan struct{}))))
 	select {
 	case <-b.published:
 	default:
@@ -257,6 +261,22 @@ func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 
 // Image returns the latest published metadata image, which is never nil.
 func (b *Broker) Image() *metadata.Image { return b.image.Load() }
+
+// AwaitApplied waits until the node's components have applied the metadata log up to and including offset. It returns
+// the error of ctx if that ends first.
+func (b *Broker) AwaitApplied(ctx context.Context, offset int64) error {
+	for {
+		replaced := *b.replaced.Load() // before the image is read, so that no publication is missed
+		if b.Image().Offset() >= offset {
+			return nil
+		}
+		select {
+		case <-replaced:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
 
 // Epoch returns the broker epoch, or -1 before registration.
 func (b *Broker) Epoch() int64 { return b.life.epoch.Load() }

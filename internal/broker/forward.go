@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -31,30 +32,42 @@ type Forwarded struct {
 // connection should be closed so that it renegotiates versions.
 var ErrVersionUnknownToController = errors.New("the controller does not know this version of the request")
 
-// Forward sends a request to the active controller in an Envelope and returns the response frame, including its header.
-// It retries until ctx is done and then returns ErrNoController.
-func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
+// ForwardedResponse is the controller's response to a Forwarded request.
+type ForwardedResponse struct {
+	Frame []byte // from the response header on
+	// MetadataOffset is an offset of the metadata log at which the request's changes are included. It is -1 if the
+	// controller is Apache Kafka, which does not report one.
+	MetadataOffset int64
+}
+
+// Forward sends a request to the active controller in an Envelope. It retries until ctx is done and then returns
+// ErrNoController.
+func (b *Broker) Forward(ctx context.Context, f Forwarded) (ForwardedResponse, error) {
 	req := kmsg.NewPtrEnvelopeRequest()
 	req.RequestData = f.Request
 	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName, f.DelegationToken)
 	req.ClientHostAddress = rawAddress(f.ClientAddress)
 	resp, err := b.forwarding.doUntil(ctx, f.Disconnected, req)
 	if err != nil {
-		return nil, err
+		return ForwardedResponse{}, err
 	}
-	response := resp.(*kmsg.EnvelopeResponse)
-	response.UnknownTags.Each(func(tag uint32, field []byte) {
-		if tag == wire.TagDenials && f.OnDenials != nil {
+	envelope := resp.(*kmsg.EnvelopeResponse)
+	response := ForwardedResponse{Frame: envelope.ResponseData, MetadataOffset: -1}
+	envelope.UnknownTags.Each(func(tag uint32, field []byte) {
+		switch {
+		case tag == wire.TagDenials && f.OnDenials != nil:
 			f.OnDenials(field)
+		case tag == wire.TagMetadataOffset && len(field) == 8:
+			response.MetadataOffset = int64(binary.BigEndian.Uint64(field))
 		}
 	})
-	switch response.ErrorCode {
+	switch envelope.ErrorCode {
 	case 0:
-		return response.ResponseData, nil
+		return response, nil
 	case kerr.UnsupportedVersion.Code:
-		return nil, ErrVersionUnknownToController
+		return ForwardedResponse{}, ErrVersionUnknownToController
 	default:
-		return nil, fmt.Errorf("forwarding to the controller: %w", kerr.ErrorForCode(response.ErrorCode))
+		return ForwardedResponse{}, fmt.Errorf("forwarding to the controller: %w", kerr.ErrorForCode(envelope.ErrorCode))
 	}
 }
 

@@ -94,7 +94,7 @@ func (t *table) usable(name, text string) bool {
 	d := t.byName[name]
 	if t == brokerTable {
 		d, _ = LookupBroker(name)
-		if d != nil && (d.Scope == ReadOnly || d.IsListenerSecurity() && !strings.HasPrefix(name, listenerPrefix)) {
+		if d != nil && (d.Scope == ReadOnly || d.DynamicOnlyPerListener()) {
 			return false
 		}
 	}

@@ -63,12 +63,14 @@ func (b *Broker) expand(name, value string) (string, error) {
 	return value, nil
 }
 
-// ForListener returns the layers with only those per-broker dynamic settings that have the listener's prefix, and with
+// ForListener returns the layers with only those per-broker dynamic settings that apply to the listener, and with
 // their config provider references resolved. References keep passwords out of the metadata log.
 func (l Layers) ForListener(listener string) (Layers, error) {
 	own := map[string]string{}
 	for name, value := range l.Broker {
-		if ListenerOf(name) != listener {
+		d, known := BrokerDef(name)
+		forAllListeners := known && d.IsListenerSecurity() && IgnoredDynamic(name, value) == ""
+		if ListenerOf(name) != listener && !forAllListeners {
 			continue
 		}
 		var err error

@@ -19,9 +19,15 @@ var mechanisms = []string{MechanismGSSAPI, MechanismOAuthBearer, MechanismPlain,
 // HTTPListener is the listener name under which http.listen finds its TLS settings.
 const HTTPListener = "HTTP"
 
-// NeedsListenerPrefix explains why a dynamic TLS or SASL setting without a listener prefix does not apply. It would
-// also change the listeners through which the mistake must be corrected.
+// NeedsListenerPrefix explains why a dynamic key store or trust store setting without a listener prefix does not apply.
 const NeedsListenerPrefix = "it can be changed dynamically only for one listener, with the prefix listener.name.NAME."
+
+// DynamicOnlyPerListener reports whether d lacks a listener prefix that it needs to be changed dynamically. As in Kafka,
+// those are the settings of key stores and trust stores.
+func (d *Def) DynamicOnlyPerListener() bool {
+	return strings.HasPrefix(d.Name, "ssl.keystore.") || strings.HasPrefix(d.Name, "ssl.truststore.") ||
+		d.Name == "ssl.key.password"
+}
 
 func anyCase(words ...string) Check {
 	return Check{oneOf(words...).Text, func(v any) bool {

@@ -118,7 +118,7 @@ func IgnoredDynamic(name, value string) string {
 		return d.Support.Reason
 	case d.Scope == ReadOnly:
 		return "it can only be set in the configuration file"
-	case d.IsListenerSecurity() && !strings.HasPrefix(name, listenerPrefix):
+	case d.DynamicOnlyPerListener():
 		return NeedsListenerPrefix
 	case d.Validate(value) != nil:
 		return "its value is invalid"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -346,6 +347,12 @@ func (n *Node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 		Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes"),
 	})
 	n.server.SetConnectionLimits(now.ConnectionLimits())
+	if !maps.Equal(now.Broker, before.Broker) {
+		// The client that made the change may connect as soon as it is applied, before the next periodic reload.
+		for _, l := range n.security.listeners {
+			n.reloadListener(l)
+		}
+	}
 	warn := func(values, old map[string]string) {
 		for name, value := range values {
 			if reason := config.IgnoredDynamic(name, value); reason != "" && old[name] != value {

@@ -44,6 +44,8 @@ type dialers struct {
 // listenerSecurity holds the listeners that use TLS or SASL, and the problems that have been reported for them.
 type listenerSecurity struct {
 	listeners []*authn.Listener // fixed after loadSecurity
+	// reloading is held from reading the settings until they are applied, so that older ones cannot replace newer ones.
+	reloading sync.Mutex
 
 	mu       sync.Mutex // a leaf
 	reported map[string]reportedProblem
@@ -234,9 +236,17 @@ func (n *Node) settings() config.Layers {
 // checkSecurityChange returns an error if a listener could not be loaded with the proposed dynamic settings.
 func (n *Node) checkSecurityChange(proposed config.Layers, changed []string) error {
 	for _, name := range changed {
-		l := n.secured(config.ListenerOf(name))
-		if l == nil {
+		if listener := config.ListenerOf(name); listener != "" && n.secured(listener) == nil {
 			return fmt.Errorf("%s would have no effect: this node has no such listener with TLS or SASL", name)
+		}
+	}
+	for _, l := range n.security.listeners {
+		affected := slices.ContainsFunc(changed, func(name string) bool {
+			listener := config.ListenerOf(name)
+			return listener == l.Name() || listener == "" // a setting without a prefix applies to every listener
+		})
+		if !affected {
+			continue
 		}
 		if err := l.Check(proposed); err != nil {
 			return err
@@ -247,7 +257,9 @@ func (n *Node) checkSecurityChange(proposed config.Layers, changed []string) err
 
 // reloadListener applies changed files and dynamic settings, and reports certificates that expire.
 func (n *Node) reloadListener(l *authn.Listener) {
+	n.security.reloading.Lock()
 	replaced, err := l.Reload(n.settings())
+	n.security.reloading.Unlock()
 	n.reportProblem(ledger.ReloadRejected, ledger.SecurityInfo{Listener: l.Name()}, err)
 	if replaced {
 		info := ledger.SecurityInfo{Listener: l.Name()}

@@ -359,7 +359,7 @@ func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
 	case def.Scope == config.PerBroker && clusterWide:
 		return nil, describe(kerr.InvalidRequest,
 			"Cannot update these configs at default cluster level, broker id must be specified: %s", name)
-	case def.IsListenerSecurity() && config.ListenerOf(name) == "":
+	case def.DynamicOnlyPerListener():
 		return nil, describe(kerr.InvalidRequest, "Cannot update %s: %s", name, config.NeedsListenerPrefix)
 	}
 	return def, nil

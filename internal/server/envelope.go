@@ -61,6 +61,7 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 		denials, _ := json.Marshal(inner.Denials()) // cannot fail
 		tags.Set(wire.TagDenials, denials)
 	}
+	tags.Set(wire.TagMetadataOffset, kbin.AppendInt64(nil, a.host.Committed().Offset()))
 	response.SetVersion(inner.Version)
 	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
 	return response.AppendTo(data), nil

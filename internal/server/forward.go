@@ -18,6 +18,9 @@ import (
 // forwardTimeout bounds the wait for the active controller.
 const forwardTimeout = 60 * time.Second
 
+// applyTimeout bounds the wait for this broker to apply a change that the controller has committed.
+const applyTimeout = 5 * time.Second
+
 // forward sends a request to the active controller and relays the encoded response, which already has the client's
 // correlation id (KIP-590).
 func (a *brokerAPI) forward(r *network.Request) network.Response {
@@ -65,6 +68,7 @@ func mutationThrottle(r *network.Request, response []byte) time.Duration {
 }
 
 // forwardFrame sends an encoded request, without its size prefix, to the active controller on behalf of r's client.
+// It returns the encoded response once this broker has applied the change.
 func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(r.DetachedContext(), forwardTimeout)
 	defer cancel()
@@ -74,10 +78,39 @@ func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, erro
 		DelegationToken: r.DelegationToken, Disconnected: r.Context().Done(),
 		OnDenials: func(field []byte) { auditForwardedDenials(r, field) },
 	})
-	if err == nil {
-		recordForwardedChanges(r, before, response)
+	if err != nil {
+		return nil, err
 	}
-	return response, err
+	recordForwardedChanges(r, before, response.Frame)
+	if changesMetadata(r.Key) {
+		a.awaitApplied(r, response.MetadataOffset)
+	}
+	return response.Frame, nil
+}
+
+// changesMetadata reports whether a forwarded API can change the cluster. The others must not wait for a lagging
+// broker, because operators use them to find out why it lags.
+func changesMetadata(key int16) bool {
+	return key != kmsg.DescribeQuorum.Int16() && key != kmsg.ListPartitionReassignments.Int16()
+}
+
+// awaitApplied waits until this broker has applied the metadata log up to offset, so that the client's next request
+// finds what it has changed. That includes the cause of a rejection such as TOPIC_ALREADY_EXISTS.
+//
+// The change is committed whether or not this broker catches up. The wait therefore ends well before the client would
+// time out and take the change for failed.
+func (a *brokerAPI) awaitApplied(r *network.Request, offset int64) {
+	wait := applyTimeout
+	if timed, ok := r.Msg.(interface{ Timeout() int32 }); ok && timed.Timeout() > 0 {
+		left := time.Duration(timed.Timeout())*time.Millisecond - time.Since(r.Received)
+		wait = min(wait, left/2)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), wait)
+	defer cancel()
+	if err := a.Broker.AwaitApplied(ctx, offset); errors.Is(err, context.DeadlineExceeded) {
+		r.Logger().Warn("a change is committed, but this broker has not applied it yet; its clients may still see the old state",
+			"api", kmsg.NameForKey(r.Key), "committedOffset", offset, "appliedOffset", a.image().Offset())
+	}
 }
 
 // notForwarded returns the error response for a request that could not be forwarded.

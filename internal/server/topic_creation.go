@@ -158,7 +158,7 @@ func (t *topicCreation) forward(
 	if err != nil {
 		return nil, err
 	}
-	_, body, err := wire.DecodeResponseHeader(response, req.Key(), req.IsFlexible())
+	_, body, err := wire.DecodeResponseHeader(response.Frame, req.Key(), req.IsFlexible())
 	if err != nil {
 		return nil, err
 	}

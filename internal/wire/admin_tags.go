@@ -12,6 +12,9 @@ const (
 	TagDiskSpace = 21332
 	// TagDenials holds, in an Envelope response, a JSON list of the operations that the forwarded request was denied.
 	TagDenials = 21333
+	// TagMetadataOffset holds, in an Envelope response, an int64: the offset of the last metadata record that was
+	// committed when the controller responded.
+	TagMetadataOffset = 21334
 )
 
 // DiskSpace describes how close the volume of a log directory is to being full.

@@ -56,9 +56,8 @@ func brokerChanges(d *config.Def, value string) []change {
 	if d.Scope == config.ClusterWide {
 		changes = append(changes, change{d, value, kmsg.ConfigResourceTypeBroker, ""})
 	}
-	// KIP-966 forbids a per-broker minimum ISR, and TLS and SASL settings change only with a listener prefix.
-	if d.Scope != config.ReadOnly && d.Name != "min.insync.replicas" &&
-		(!d.IsListenerSecurity() || config.ListenerOf(d.Name) != "") {
+	// KIP-966 forbids a per-broker minimum ISR, and key and trust stores change only with a listener prefix.
+	if d.Scope != config.ReadOnly && d.Name != "min.insync.replicas" && !d.DynamicOnlyPerListener() {
 		changes = append(changes, change{d, value, kmsg.ConfigResourceTypeBroker, "1"})
 	}
 	return changes

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -140,6 +141,35 @@ func (o *oauth) begin(net.IP) step {
 	}
 }
 
+// preciseClaims keeps the fraction of a second in the claims exp and nbf (RFC 7519, section 2). Package jwt drops it,
+// unless a global variable is changed, which would affect the tokens of a program that embeds Stele.
+type preciseClaims struct{ jwt.MapClaims }
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (c *preciseClaims) UnmarshalJSON(data []byte) error { return json.Unmarshal(data, &c.MapClaims) }
+
+// GetExpirationTime implements jwt.Claims.
+func (c *preciseClaims) GetExpirationTime() (*jwt.NumericDate, error) {
+	date, err := c.MapClaims.GetExpirationTime()
+	return c.withFraction(date, "exp"), err
+}
+
+// GetNotBefore implements jwt.Claims.
+func (c *preciseClaims) GetNotBefore() (*jwt.NumericDate, error) {
+	date, err := c.MapClaims.GetNotBefore()
+	return c.withFraction(date, "nbf"), err
+}
+
+// withFraction adds the fraction of a claim to its date in whole seconds, which is nil if the claim is absent.
+func (c *preciseClaims) withFraction(date *jwt.NumericDate, claim string) *jwt.NumericDate {
+	seconds, isNumber := c.MapClaims[claim].(float64)
+	if date == nil || !isNumber {
+		return date
+	}
+	_, fraction := math.Modf(seconds)
+	return &jwt.NumericDate{Time: date.Add(time.Duration(fraction * float64(time.Second)).Round(time.Millisecond))}
+}
+
 // maxToken limits a token in bytes, because its claims are decoded before its signature is verified.
 const maxToken = 64 << 10
 
@@ -147,7 +177,7 @@ func (o *oauth) validate(ctx context.Context, token string) (outcome, error) {
 	if len(token) > maxToken {
 		return outcome{}, fmt.Errorf("the token is longer than %d bytes", maxToken)
 	}
-	claims := jwt.MapClaims{}
+	claims := &preciseClaims{}
 	if _, err := o.parser.ParseWithClaims(token, claims, func(t *jwt.Token) (any, error) {
 		if o.keys == nil {
 			return jwt.UnsafeAllowNoneSignatureType, nil
@@ -156,11 +186,11 @@ func (o *oauth) validate(ctx context.Context, token string) (outcome, error) {
 	}); err != nil {
 		return outcome{}, err
 	}
-	user, _ := claims[o.userClaim].(string)
+	user, _ := claims.MapClaims[o.userClaim].(string)
 	if user = strings.TrimSpace(user); user == "" {
 		return outcome{}, fmt.Errorf("the token has no user name in the claim %s", o.userClaim)
 	}
-	granted := strings.Fields(strings.Trim(fmt.Sprint(claims[o.scopeClaim]), "[]")) // a string or a list
+	granted := strings.Fields(strings.Trim(fmt.Sprint(claims.MapClaims[o.scopeClaim]), "[]")) // a string or a list
 	for _, scope := range o.requiredScope {
 		if !slices.Contains(granted, scope) {
 			return outcome{}, errScope
