@@ -96,7 +96,10 @@ var javaAssignors = strings.NewReplacer(
 // ConsumerOptions returns options with the credentials and every property that [consumer.Options.Set] accepts. unused
 // lists the other properties, such as key.deserializer, in order. An invalid value is an error.
 func (c *Config) ConsumerOptions() (options consumer.Options, unused []string, err error) {
-	options = consumer.Options{TLSHandshake: c.TLSHandshake, SASL: c.SASL}
+	options = consumer.Options{TLSHandshake: c.TLSHandshake}
+	for _, mechanism := range c.SASL {
+		options.SASL = append(options.SASL, consumer.AdaptSASL(mechanism))
+	}
 	for _, name := range slices.Sorted(maps.Keys(c.Properties)) {
 		value := c.Properties[name]
 		if name == "partition.assignment.strategy" {

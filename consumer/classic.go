@@ -87,16 +87,11 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 			g.id = resp.MemberID
 		case codeUnknownMemberID:
 			p.onStaleMember(g, resp.ErrorCode)
-		case codeFencedInstanceID:
-			g.onFenced(codeError(resp.ErrorCode))
-			return nil, &GroupError{
-				g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode),
-			}
 		default:
 			if retriable(resp.ErrorCode) || resp.ErrorCode == codeRebalanceInProgress {
-				return nil, codeError(resp.ErrorCode)
+				return nil, ErrorCode(resp.ErrorCode)
 			}
-			return nil, &GroupError{g.c.o.GroupID, "join", codeError(resp.ErrorCode)}
+			return nil, &GroupError{g.c.o.GroupID, "join", ErrorCode(resp.ErrorCode)}
 		}
 		if g.ctx.Err() != nil {
 			return nil, g.ctx.Err()
@@ -110,7 +105,7 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 func (p *classic) onStaleMember(g *group, code int16) {
 	id := g.id
 	p.generation = -1
-	if g.onFenced(codeError(code)); code == codeIllegalGeneration {
+	if g.onFenced(ErrorCode(code)); code == codeIllegalGeneration {
 		g.id, g.gone = id, false
 	}
 }
@@ -157,13 +152,11 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	case codeUnknownMemberID, codeIllegalGeneration:
 		p.onStaleMember(g, resp.ErrorCode)
 		return nil, errRejoin
-	case codeFencedInstanceID:
-		g.onFenced(codeError(resp.ErrorCode))
 	}
 	if retriable(resp.ErrorCode) {
-		return nil, codeError(resp.ErrorCode)
+		return nil, ErrorCode(resp.ErrorCode)
 	}
-	return nil, &GroupError{g.c.o.GroupID, "sync", codeError(resp.ErrorCode)}
+	return nil, &GroupError{g.c.o.GroupID, "sync", ErrorCode(resp.ErrorCode)}
 }
 
 // computeAssignment runs the assignor on the group leader, which from then on watches the topics of all members.
@@ -278,7 +271,7 @@ func (p *classic) heartbeat(g *group) error {
 	defer cancel()
 	resp, err := req.RequestWith(ctx, g.c.client)
 	if err == nil && retriable(resp.ErrorCode) {
-		err = codeError(resp.ErrorCode)
+		err = ErrorCode(resp.ErrorCode)
 	}
 	if err != nil {
 		g.retrying(err)
@@ -293,11 +286,8 @@ func (p *classic) heartbeat(g *group) error {
 	case codeUnknownMemberID, codeIllegalGeneration:
 		p.onStaleMember(g, resp.ErrorCode)
 		return errRejoin
-	case codeFencedInstanceID:
-		g.onFenced(codeError(resp.ErrorCode))
-		return &GroupError{g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode)}
 	}
-	return &GroupError{g.c.o.GroupID, "heartbeat", codeError(resp.ErrorCode)}
+	return &GroupError{g.c.o.GroupID, "heartbeat", ErrorCode(resp.ErrorCode)}
 }
 
 // keepAlive sends a heartbeat and ignores the response, since a rebalance is already in progress.

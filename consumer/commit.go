@@ -3,12 +3,11 @@ package consumer
 import (
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
 	"maps"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/stelelog/stele/internal/backoff"
 )
 
 // CommitOption configures a call to [Consumer.Commit] or [Consumer.CommitPositions].
@@ -19,8 +18,9 @@ type commitOptions struct {
 	metadata     Optional[string]
 }
 
-// WithoutEpoch allows committing offsets whose leader epoch is unknown. The partition's next owner cannot detect a log
-// truncation below such an offset. These commits are counted in [Stats], and a warning is logged once per partition.
+// WithoutEpoch allows [Consumer.CommitPositions] to commit offsets whose leader epoch is unknown. The partition's next
+// owner cannot detect a log truncation below such an offset. These commits are counted in [Stats], and a warning is
+// logged once per partition.
 func WithoutEpoch() CommitOption { return func(o *commitOptions) { o.withoutEpoch = true } }
 
 // WithMetadata stores text as the metadata of the committed offsets. It replaces the default metadata, a marker that
@@ -32,7 +32,9 @@ func WithMetadata(text string) CommitOption {
 // consumedMark is the metadata of a commit whose epoch came from a consumed batch rather than from ListOffsets.
 const consumedMark = "epoch=consumed"
 
-var errMissingPartition = errors.New("consumer: a requested partition is missing from the response")
+var errMissingPartition = errors.New("a requested partition is missing from the response")
+
+var errNoGroup = errors.New("consumer: committed offsets need a group.id")
 
 // commitEntry is the commit of one partition.
 type commitEntry struct {
@@ -66,22 +68,30 @@ func (t topicKey) in(version int16, partition int32) partitionKey {
 	return partitionKey{topicKey{name: t.name}, partition}
 }
 
-// Commit commits the positions of all assigned partitions with their epochs, which covers every record taken from a
-// Fetch. It omits partitions without a position and, without WithMetadata, positions that are already committed.
+// Commit commits the positions of all assigned partitions, which covers every record taken from a Fetch. It omits only
+// partitions that have no position yet. Unchanged positions are committed again, because the coordinator lets an offset
+// expire offsets.retention.minutes after its last commit. A position has no epoch if it comes from a Seek or from
+// another client's commit without one; it is committed as if WithoutEpoch were given.
+//
+// Connection failures and retriable errors are retried until ctx ends or Options.APITimeout has passed. Rejections by
+// the coordinator are returned as a [CommitError], and other failures as a [GroupError].
 func (c *Consumer) Commit(ctx context.Context, opts ...CommitOption) error {
-	return c.commit(ctx, opts, func(o commitOptions, positions map[TopicPartition]boundPosition) {
-		for tp, p := range c.parts {
-			if p.m.committable() && (p.m.committed != Known(p.m.pos) || o.metadata.known) {
-				positions[tp] = boundPosition{p.m.pos, p.m.id}
-			}
+	return c.commit(ctx, append([]CommitOption{WithoutEpoch()}, opts...), c.addPositions)
+}
+
+// addPositions adds the position of every assigned partition that has one. The caller holds c.mu.
+func (c *Consumer) addPositions(positions map[TopicPartition]boundPosition) {
+	for tp, p := range c.parts {
+		if p.m.committable() {
+			positions[tp] = boundPosition{p.m.pos, p.m.id}
 		}
-	})
+	}
 }
 
 // CommitRecords commits, for each partition, the position after the newest of the given records. Errors are those of
 // CommitPositions; a record of a deleted topic fails with ErrStalePosition.
 func (c *Consumer) CommitRecords(ctx context.Context, records ...*Record) error {
-	return c.commit(ctx, nil, func(_ commitOptions, positions map[TopicPartition]boundPosition) {
+	return c.commit(ctx, nil, func(positions map[TopicPartition]boundPosition) {
 		for _, r := range records {
 			old, ok := positions[r.TopicPartition()]
 			// After a truncation the newer record has the higher epoch, but may have the lower offset.
@@ -98,17 +108,17 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...*Record) error 
 	})
 }
 
-// CommitPositions commits the given positions. If a partition is not assigned to this consumer or an offset is
-// negative, it returns a [NotAssignedError] and sends nothing. A position without an epoch takes the epoch of the
+// CommitPositions commits the given positions. It sends nothing if an offset is negative, or if a partition is
+// not assigned to this consumer, which is a [NotAssignedError]. A position without an epoch takes the epoch of the
 // preceding record, if that was consumed under the current assignment; otherwise the call returns a [NoEpochError],
-// unless [WithoutEpoch] is given. Rejections by the coordinator are returned as a [CommitError].
+// unless [WithoutEpoch] is given. Retries and other errors are as for [Consumer.Commit].
 //
 // A Position does not identify its topic. Once this consumer has seen a topic recreated or restored, a position beyond
 // the current one therefore fails with [ErrStalePosition]; call Seek first to skip records deliberately.
 func (c *Consumer) CommitPositions(
 	ctx context.Context, positions map[TopicPartition]Position, opts ...CommitOption,
 ) error {
-	return c.commit(ctx, opts, func(_ commitOptions, bound map[TopicPartition]boundPosition) {
+	return c.commit(ctx, opts, func(bound map[TopicPartition]boundPosition) {
 		for tp, pos := range positions {
 			bound[tp] = boundPosition{Position: pos}
 		}
@@ -117,10 +127,10 @@ func (c *Consumer) CommitPositions(
 
 // commit commits the positions that choose adds to its map. choose is called with c.mu held.
 func (c *Consumer) commit(
-	ctx context.Context, opts []CommitOption, choose func(commitOptions, map[TopicPartition]boundPosition),
+	ctx context.Context, opts []CommitOption, choose func(map[TopicPartition]boundPosition),
 ) error {
 	if c.o.GroupID == "" {
-		return errors.New("consumer: a commit needs a group.id")
+		return errNoGroup
 	}
 	var o commitOptions
 	for _, opt := range opts {
@@ -129,7 +139,7 @@ func (c *Consumer) commit(
 	c.mu.Lock()
 	c.advancePositions()
 	positions := map[TopicPartition]boundPosition{}
-	choose(o, positions)
+	choose(positions)
 	entries, err := c.prepare(positions, o)
 	c.mu.Unlock()
 	if err != nil {
@@ -147,7 +157,10 @@ func (c *Consumer) prepare(
 	var foreign, epochless []TopicPartition
 	for _, tp := range sortedKeys(positions) {
 		p, to := c.parts[tp], positions[tp]
-		if p == nil || to.Offset < 0 {
+		if to.Offset < 0 {
+			return nil, fmt.Errorf("consumer: cannot commit the negative offset %d for %s", to.Offset, tp)
+		}
+		if p == nil {
 			foreign = append(foreign, tp)
 			continue
 		}
@@ -181,7 +194,6 @@ func (c *Consumer) prepare(
 		return nil, &NoEpochError{epochless}
 	}
 	for tp, e := range entries {
-		e.p.m.committed = Optional[Position]{} // unknown until the coordinator responds
 		if e.Epoch.known {
 			continue
 		}
@@ -195,30 +207,12 @@ func (c *Consumer) prepare(
 	return entries, nil
 }
 
-// prepareConsumed returns the entries of an automatic commit: the uncommitted positions that have an epoch or follow a
-// consumed record. If only is empty, all partitions are considered.
-func (c *Consumer) prepareConsumed(only ...TopicPartition) map[TopicPartition]commitEntry {
+// prepareConsumed returns the entries of an automatic commit, which are those of Commit.
+func (c *Consumer) prepareConsumed() map[TopicPartition]commitEntry {
 	c.advancePositions()
 	positions := map[TopicPartition]boundPosition{}
-	consider := func(tp TopicPartition) {
-		p := c.parts[tp]
-		if p != nil && p.m.committable() && p.m.committed != Known(p.m.pos) && (p.m.pos.Epoch.known || p.m.known) {
-			positions[tp] = boundPosition{p.m.pos, p.m.id}
-		}
-	}
-	if len(only) > 0 {
-		for _, tp := range only {
-			consider(tp)
-		}
-	} else {
-		for tp := range c.parts {
-			consider(tp)
-		}
-	}
-	entries, err := c.prepare(positions, commitOptions{})
-	if err != nil || len(entries) == 0 {
-		return nil
-	}
+	c.addPositions(positions)
+	entries, _ := c.prepare(positions, commitOptions{withoutEpoch: true}) // accepts the consumer's own positions
 	return entries
 }
 
@@ -244,7 +238,11 @@ func ignoreStale(err error) error {
 // autoCommit sends an automatic commit. Poll runs it in the background.
 func (c *Consumer) autoCommit(entries map[TopicPartition]commitEntry) {
 	if err := ignoreStale(c.send(c.ctx, entries)); err != nil && c.ctx.Err() == nil {
-		c.log.Warn("automatic commit failed", "group", c.o.GroupID, "error", err)
+		level := slog.LevelError
+		if causedByRebalance(err) {
+			level = slog.LevelWarn // the next commit, or the rebalance itself, makes up for it
+		}
+		c.log.Log(c.ctx, level, "automatic commit failed", "group", c.o.GroupID, "error", err)
 	}
 	c.mu.Lock()
 	c.committing = false
@@ -252,55 +250,66 @@ func (c *Consumer) autoCommit(entries map[TopicPartition]commitEntry) {
 	signal(c.ready) // a waiting Poll schedules the next commit
 }
 
-// send commits entries, retrying retriable failures until ctx ends or for twice request.timeout.ms.
+// send commits entries. It retries those that fail for a retriable reason.
 func (c *Consumer) send(ctx context.Context, entries map[TopicPartition]commitEntry) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*c.o.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.o.APITimeout)
 	defer cancel()
 	select {
 	case c.committer <- struct{}{}:
 		defer func() { <-c.committer }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return &GroupError{c.o.GroupID, "wait for an earlier commit", ctx.Err()}
 	}
 	entries = maps.Clone(entries)
-	fatal := map[TopicPartition]error{}
+	failed := map[TopicPartition]error{}
 	var codes map[TopicPartition]int16
-	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
+	err := c.retry(ctx, func(ctx context.Context) (err error) {
 		c.verifyTopics(ctx, entries, codes)
-		var err error
-		if codes, err = c.sendOnce(ctx, entries, fatal); err != nil {
+		if codes, err = c.sendOnce(ctx, entries, failed); err != nil {
 			return err
 		}
-		again := map[TopicPartition]error{}
-		for tp := range entries {
-			switch code, ok := codes[tp]; {
-			case !ok:
-				fatal[tp] = errMissingPartition
-			case code == codeNone:
-			case retriable(code) || code == codeStaleMemberEpoch:
-				again[tp] = codeError(code)
-				continue
-			default:
-				fatal[tp] = codeError(code)
-			}
+		return settle(entries, codes, failed)
+	})
+	if _, rejected := errors.AsType[*partitionsRejected](err); err != nil && !rejected {
+		return c.groupError("commit", err)
+	}
+	if len(failed) > 0 {
+		return &CommitError{Group: c.o.GroupID, Failed: failed}
+	}
+	return nil
+}
+
+// partitionsRejected means that the coordinator has rejected some partitions of a commit for a retriable reason.
+type partitionsRejected struct{}
+
+func (*partitionsRejected) Error() string { return "the coordinator rejected some partitions" }
+
+// settle applies the error codes of one attempt. It records each partition's outcome in failed, and leaves in entries
+// only those to retry. It returns a partitionsRejected if there are any.
+func settle(
+	entries map[TopicPartition]commitEntry, codes map[TopicPartition]int16, failed map[TopicPartition]error,
+) error {
+	for tp := range entries {
+		code, answered := codes[tp]
+		switch {
+		case !answered:
+			failed[tp] = errMissingPartition
+		case code == codeNone:
+			delete(failed, tp)
+		default:
+			failed[tp] = ErrorCode(code)
+		}
+		if !transientCode(code) {
 			delete(entries, tp)
 		}
-		if len(again) > 0 {
-			select {
-			case <-ctx.Done():
-			case <-time.After(wait):
-				continue
-			}
-			maps.Copy(fatal, again)
-		}
-		if len(fatal) > 0 {
-			return &CommitError{Group: c.o.GroupID, Failed: fatal}
-		}
-		return nil
 	}
+	if len(entries) > 0 {
+		return &partitionsRejected{}
+	}
+	return nil
 }
 
 // verifyTopics refreshes metadata before a commit attempt if the coordinator may not check topic IDs, an ID is missing,
@@ -344,6 +353,7 @@ func (c *Consumer) dropObsolete(entries map[TopicPartition]commitEntry, failed m
 		case e.stale || c.cluster.replaced(tp.Topic, e.id):
 			failed[tp] = ErrStalePosition
 		case e.sequence < e.p.lastCommit: // superseded while it waited
+			delete(failed, tp)
 		case c.group != nil && c.parts[tp] != e.p:
 			failed[tp] = &NotAssignedError{[]TopicPartition{tp}}
 		default:
@@ -386,7 +396,7 @@ func (c *Consumer) sendOnce(
 	}
 	resp, err := req.RequestWith(ctx, c.client)
 	if err != nil {
-		return nil, &GroupError{c.o.GroupID, "commit", err}
+		return nil, err
 	}
 	return c.applyCommit(entries, resp), nil
 }
@@ -411,7 +421,7 @@ func (c *Consumer) applyCommit(
 			continue
 		}
 		if codes[tp] = code; code == codeNone && !differentTopics(e.id, e.p.m.id) {
-			e.p.m.committed, e.p.lastCommit = Known(e.Position), e.sequence
+			e.p.lastCommit = e.sequence
 		}
 	}
 	return codes
@@ -486,13 +496,13 @@ func (c *Consumer) requestCommitted(
 	responses, err := c.fetchCommitted(ctx, ids)
 	if groupDenied(err) {
 		c.mu.Lock()
-		c.raise(&GroupError{c.o.GroupID, "fetch offsets", err})
+		c.raise(c.groupError("fetch offsets", err))
 		c.mu.Unlock()
 	}
 	for tp, a := range responses {
 		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch ||
 			a.code == codeFencedMemberEpoch {
-			a.err = codeError(a.code) // retry until the rebalance in progress completes
+			a.err = ErrorCode(a.code) // retry until the rebalance in progress completes
 			responses[tp] = a
 		}
 	}

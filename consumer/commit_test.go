@@ -22,7 +22,8 @@ func (v *virtualCluster) commitAt(to Position, opts ...CommitOption) error {
 	return v.CommitPositions(v.within(time.Hour), map[TopicPartition]Position{tp0: to}, opts...)
 }
 
-func TestCommitSendsOnlyWhatChanged(t *testing.T) {
+// An offset that is not committed again expires, so unchanged positions are committed too.
+func TestCommitSendsEveryPosition(t *testing.T) {
 	virtually(t, "", func(t *testing.T, v *virtualCluster) {
 		ctx := v.within(time.Hour)
 		v.scriptedCluster.commits[1] = scriptedCommit{10, 5, ""}
@@ -31,7 +32,7 @@ func TestCommitSendsOnlyWhatChanged(t *testing.T) {
 		v.take(3)
 		v.ok(v.Commit(ctx))
 		v.ok(v.Commit(ctx))
-		v.wantHistory("commit -1 [0:3@5]")
+		v.wantHistory("commit -1 [0:3@5 1:10@5]; commit -1 [0:3@5 1:10@5]")
 		v.want("stored", v.stored(0), "{3 5 epoch=consumed}")
 		v.ok(v.Commit(ctx, WithMetadata("note")))
 		v.wantHistory("commit -1 [0:3@5 1:10@5]")
@@ -39,11 +40,10 @@ func TestCommitSendsOnlyWhatChanged(t *testing.T) {
 		requests, _ := sent[*kmsg.OffsetCommitRequest](v)
 		v.want("request", []any{requests[1].Group, len(requests[1].Topics)}, "[g 1]")
 
-		// A failed commit may have been applied, so the position is no longer known to be committed.
 		v.fail(kmsg.OffsetCommit, codeGroupDenied)
 		wantError[*CommitError](t, v.commitAt(Position{Offset: 1}), kerr.GroupAuthorizationFailed)
 		v.ok(v.Commit(ctx))
-		v.wantHistory("commit -1 [0:1@5]; commit -1 [0:3@5]")
+		v.wantHistory("commit -1 [0:1@5]; commit -1 [0:3@5 1:10@5]")
 		v.take(1)
 		v.ok(v.Close(ctx))
 		v.wantHistory("")
@@ -80,7 +80,7 @@ func TestCommitPositionsTakeTheEpochOfTheConsumedRecord(t *testing.T) {
 		v.want("counted and logged", []any{v.Stats().CommitsWithoutEpoch,
 			strings.Count(v.logged(), "without a leader")},
 			"[2 1]")
-		wantError[*NotAssignedError](t, v.commitAt(Position{-1, epoch(5)}), nil)
+		v.want("error", v.commitAt(Position{-1, epoch(5)}), "consumer: cannot commit the negative offset -1 for t-0")
 		err := v.CommitPositions(v.within(time.Second), map[TopicPartition]Position{tp0: {Offset: 1}, tp1: {Offset: 1}})
 		v.want("error", err, "consumer: not assigned to this consumer: t-1")
 		v.want("stored", v.stored(0), "{9 -1 }")
@@ -92,13 +92,13 @@ func TestRecordsWithoutEpochsCanBeCommitted(t *testing.T) {
 		v.logs[0].entries = nil
 		v.assign(func(o *Options) { o.DisableAutoCommit = false }, tp0)
 		v.position(tp0)
-		wantError[*NoEpochError](t, v.Commit(v.within(time.Second)), nil)
+		v.ok(v.Commit(v.within(time.Second)))
 		v.take(5)
 		v.ok(v.commitAt(Position{Offset: 5}))
 		v.ok(v.commitAt(Position{Offset: 2}))
 		wantError[*NoEpochError](t, v.commitAt(Position{Offset: 6}), nil)
 		v.ok(v.Close(context.Background()))
-		v.wantHistory("commit -1 [0:5@-1]; commit -1 [0:2@-1]; commit -1 [0:5@-1]")
+		v.wantHistory("commit -1 [0:0@-1]; commit -1 [0:5@-1]; commit -1 [0:2@-1]; commit -1 [0:5@-1]")
 		v.want("assignment", v.Assignment(), "[]")
 	})
 }
@@ -158,10 +158,26 @@ func TestCommitRetriesOnlyRetriablePartitions(t *testing.T) {
 		wantError[*CommitError](t, v.Commit(v.within(time.Hour)), ErrStalePosition)
 		v.wantHistory("commit -1 [0:10@5 1:10@5]")
 	})
-	virtually(t, "not without a connection", func(t *testing.T, v *virtualCluster) {
-		start(v)
+	virtually(t, "until the broker is back", func(t *testing.T, v *virtualCluster) {
+		v.assign(nil, tp0)
+		v.take(10)
 		v.setDown(true)
-		wantError[*GroupError](t, v.Commit(v.within(time.Hour)), nil)
+		time.AfterFunc(45*time.Second, func() { v.setDown(false) })
+		v.ok(v.Commit(v.within(time.Hour)))
+		v.wantHistory("commit -1 [0:10@5]")
+	})
+	virtually(t, "without a connection until default.api.timeout.ms", func(t *testing.T, v *virtualCluster) {
+		v.assign(func(o *Options) { v.ok(o.Set("default.api.timeout.ms", "100000")) }, tp0)
+		v.take(10)
+		v.setDown(true)
+		wantError[*GroupError](t, v.Commit(v.within(time.Hour)), context.DeadlineExceeded)
+		v.want("time", time.Since(v.began), "1m40s")
+	})
+	virtually(t, "not for a denied group", func(t *testing.T, v *virtualCluster) {
+		v.fail(kmsg.FindCoordinator, slices.Repeat([]int16{codeGroupDenied}, 10)...)
+		v.assign(nil, tp0)
+		wantError[*GroupError](t, v.commitAt(Position{3, epoch(5)}), CodeGroupAuthorizationFailed)
+		v.want("time", time.Since(v.began), "0s")
 	})
 	virtually(t, "while later commits wait", func(t *testing.T, v *virtualCluster) {
 		start(v)
@@ -176,18 +192,25 @@ func TestCommitRetriesOnlyRetriablePartitions(t *testing.T) {
 
 func TestAutomaticCommits(t *testing.T) {
 	automatic := func(o *Options) { o.DisableAutoCommit = false }
-	virtually(t, "at each interval with new records", func(t *testing.T, v *virtualCluster) {
+	virtually(t, "at each interval", func(t *testing.T, v *virtualCluster) {
 		v.assign(automatic, tp0, tp1)
 		v.wantRecords(11*time.Second, 20)
 		v.grow(1, 11)
 		v.wantRecords(5*time.Second, 1)
-		v.want("times", timesOf[*kmsg.OffsetCommitRequest](v), "[5s 15s]")
-		v.ok(v.Seek(tp0, Position{Offset: 3})) // without an epoch, so it is left out
+		v.want("times", timesOf[*kmsg.OffsetCommitRequest](v), "[5s 10s 15s]")
+		v.ok(v.Seek(tp0, Position{Offset: 3})) // without an epoch
 		v.grow(1, 12)
 		v.Pause(tp0)
 		v.take(1)
 		v.ok(v.Close(context.Background()))
-		v.wantHistory("commit -1 [0:10@5 1:10@5]; commit -1 [1:11@5]; commit -1 [1:12@5]")
+		v.wantHistory("commit -1 [0:10@5 1:10@5]; commit -1 [0:10@5 1:10@5]; commit -1 [0:10@5 1:11@5]; " +
+			"commit -1 [0:3@5 1:12@5]")
+	})
+	virtually(t, "of positions from which nothing was read", func(t *testing.T, v *virtualCluster) {
+		v.scriptedCluster.commits[1] = scriptedCommit{10, -1, ""} // as Kafka's tools reset an offset
+		v.assign(func(o *Options) { o.DisableAutoCommit, o.Reset = false, ResetLatest }, tp0, tp1)
+		v.wantRecords(6*time.Second, 0)
+		v.wantHistory("commit -1 [0:10@5 1:10@-1]")
 	})
 	virtually(t, "one at a time", func(t *testing.T, v *virtualCluster) {
 		v.assign(automatic, tp0)

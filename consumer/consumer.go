@@ -3,6 +3,7 @@ package consumer
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net"
@@ -56,6 +57,7 @@ type Consumer struct {
 	released     map[TopicPartition]boundPosition // last positions of partitions that are no longer assigned
 	events       []ResetEvent
 	raised       []error
+	fatal        *FatalError          // why the consumer has stopped, or nil
 	rejected     *AuthenticationError // the latest TLS or SASL failure
 	stats        Stats
 	warned       map[TopicPartition]bool // a commit without an epoch was logged
@@ -121,7 +123,7 @@ func New(o Options) (*Consumer, error) {
 	options = append(options, c.connector().Options()...)
 	var err error
 	if c.client, err = kgo.NewClient(options...); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("consumer: %w", err)
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if len(o.Topics) > 0 || o.TopicPattern != nil {
@@ -135,11 +137,11 @@ func New(o Options) (*Consumer, error) {
 func (c *Consumer) connector() *diagnose.Connector {
 	const dialTimeout = 10 * time.Second
 	connector := &diagnose.Connector{
-		Transport: c.o.Dialer, TLS: c.o.TLSHandshake, SASL: c.o.SASL,
+		Transport: c.o.Dialer, TLS: c.o.TLSHandshake, SASL: clientMechanisms(c.o.SASL),
 		OnFailure: func(err *diagnose.Error, _ bool) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.rejected = &AuthenticationError{Broker: err.Addr, Problem: err.Problem, Err: err.Cause}
+			c.rejected = &AuthenticationError{Broker: err.Addr, Problem: err.Problem, Err: ownError(err.Cause)}
 			c.raise(c.rejected)
 			c.wakeAll()
 		},
@@ -165,7 +167,7 @@ const keyOffsetEpoch = 23
 
 // Subscribe replaces the subscription with the given topics, which need not exist yet. The assignment changes in the
 // rebalance that follows. Without topics the consumer stays in the group and gives up all partitions. Subscribe fails
-// without a GroupID, while partitions are set by Assign, and with ErrClosed.
+// without a GroupID, while partitions are set by Assign, after a FatalError, and with ErrClosed.
 func (c *Consumer) Subscribe(topics ...string) error {
 	return c.subscribe(newSubscription(topics, nil))
 }
@@ -183,6 +185,8 @@ func (c *Consumer) subscribe(s subscription) error {
 	switch {
 	case c.closed:
 		return ErrClosed
+	case c.fatal != nil:
+		return c.fatal
 	case c.o.GroupID == "":
 		return errors.New("consumer: a subscription needs a group.id; without a group use Assign")
 	case c.group == nil && len(c.parts) > 0:
@@ -199,8 +203,10 @@ func (c *Consumer) subscribe(s subscription) error {
 }
 
 // Assign replaces the set of partitions to read, without group membership. Partitions that remain assigned keep their
-// positions. Unless Seek is called, a new partition starts at its committed offset or, if it has none, as the reset
-// policy specifies. Assign fails if the consumer has a subscription, and with [ErrClosed].
+// positions; those of the others are not committed. Unless Seek is called, a new partition starts at its committed
+// offset or, if it has none, as the reset policy specifies.
+//
+// Assign fails if the consumer has a subscription, and with [ErrClosed].
 func (c *Consumer) Assign(partitions ...TopicPartition) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

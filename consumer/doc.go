@@ -14,7 +14,7 @@
 //	defer c.Close(context.Background())
 //	for record, err := range c.Records(ctx) {
 //		if err != nil {
-//			log.Print(err) // the consumer keeps retrying
+//			log.Print(err) // the consumer retries; after a fatal error the loop ends
 //			continue
 //		}
 //		handle(record)
@@ -43,6 +43,12 @@
 //
 // A consumer with a subscription joins its group using the classic or the KIP-848 protocol. As in Kafka, it loses its
 // partitions if Poll is not called for max.poll.interval.ms.
+//
+// # Errors
+//
+// The consumer retries after most errors, and a loop may continue. It stops only with a [FatalError], which [IsFatal]
+// recognizes: for example, another member with the same group.instance.id has replaced it. A broker's error code is
+// an [ErrorCode].
 //
 // # Concurrency
 //

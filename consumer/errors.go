@@ -33,7 +33,7 @@ func (o *outage) fail(cause error, now time.Time, requestTimeout time.Duration) 
 		return nil
 	}
 	o.since = now
-	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
+	return fmt.Errorf("%w: %w", ErrUnavailable, ownError(cause))
 }
 
 // OffsetOutOfRangeError reports that a position is outside the partition's log and the reset policy is [ResetNone]. The
@@ -68,15 +68,18 @@ func (e *NoOffsetError) Error() string {
 type PartitionError struct {
 	TopicPartition        // Partition is -1 for a topic-level error
 	Offset         Offset // the position, if there is one
-	Err            error  // a *kerr.Error, or ErrUnavailable
+	Err            error  // an ErrorCode, ErrUnavailable, or the last failure of a call that timed out
 }
 
 // Error implements the error interface.
 func (e *PartitionError) Error() string {
 	if e.Partition < 0 {
-		return fmt.Sprintf("consumer: topic %s: %v", e.Topic, e.Err)
+		return fmt.Sprintf("consumer: topic %s: %s", e.Topic, unprefixed(e.Err))
 	}
-	return fmt.Sprintf("consumer: %s at offset %v: %v", e.TopicPartition, e.Offset, e.Err)
+	if !e.Offset.known {
+		return fmt.Sprintf("consumer: partition %s: %s", e.TopicPartition, unprefixed(e.Err))
+	}
+	return fmt.Sprintf("consumer: %s at offset %v: %s", e.TopicPartition, e.Offset, unprefixed(e.Err))
 }
 
 // Unwrap returns e.Err.
@@ -87,7 +90,7 @@ func (e *PartitionError) Unwrap() error { return e.Err }
 type AuthenticationError struct {
 	Broker  string // host:port
 	Problem string // what is wrong and what to do
-	Err     error  // such as kerr.SaslAuthenticationFailed or an error of package x509
+	Err     error  // such as CodeSASLAuthenticationFailed or an error of package x509
 }
 
 // Error implements the error interface.
@@ -136,13 +139,14 @@ func (e *NoEpochError) Error() string {
 // CommitError lists the partitions for which a commit failed. The other partitions of the commit may have succeeded.
 type CommitError struct {
 	Group  string
-	Failed map[TopicPartition]error // each a *kerr.Error, a *NotAssignedError or ErrStalePosition
+	Failed map[TopicPartition]error // each an ErrorCode, a *NotAssignedError or ErrStalePosition
 }
 
 // Error describes the first failed partition and counts the others.
 func (e *CommitError) Error() string {
 	partitions := sortedKeys(e.Failed)
-	text := fmt.Sprintf("consumer: commit in group %s: %s: %v", e.Group, partitions[0], e.Failed[partitions[0]])
+	text := fmt.Sprintf("consumer: commit in group %s: %s: %s", e.Group, partitions[0],
+		unprefixed(e.Failed[partitions[0]]))
 	if n := len(partitions) - 1; n > 0 {
 		text += fmt.Sprintf(", and %d more", n)
 	}
@@ -160,17 +164,50 @@ func (e *CommitError) Unwrap() (causes []error) {
 // GroupError reports a failed group operation, such as a join, heartbeat or commit.
 type GroupError struct {
 	Group string
-	What  string // the operation that failed
+	Op    string // the operation that failed, such as "join"
 	Err   error
 }
 
 // Error implements the error interface.
 func (e *GroupError) Error() string {
-	return fmt.Sprintf("consumer: group %s: %s: %v", e.Group, e.What, e.Err)
+	return fmt.Sprintf("consumer: group %s: %s: %s", e.Group, e.Op, unprefixed(e.Err))
 }
 
 // Unwrap returns e.Err.
 func (e *GroupError) Unwrap() error { return e.Err }
+
+// groupError returns the error for a failed request to the coordinator.
+func (c *Consumer) groupError(op string, err error) error {
+	if errors.Is(err, ErrClosed) {
+		return ErrClosed
+	}
+	return &GroupError{c.o.GroupID, op, ownError(err)}
+}
+
+// FatalError reports that the consumer has stopped, because another instance has replaced it or the group can never
+// accept its options. It has lost its partitions and does not join the group again. Every later Poll returns the same
+// error, and [Consumer.Records] ends after yielding it. The program should call Close.
+type FatalError struct {
+	Err    error  // a *GroupError that wraps an ErrorCode
+	Remedy string // what is wrong and what to do
+}
+
+// Error implements the error interface.
+func (e *FatalError) Error() string {
+	return "consumer: stopped: " + e.Remedy + ": " + unprefixed(e.Err)
+}
+
+// Unwrap returns e.Err.
+func (e *FatalError) Unwrap() error { return e.Err }
+
+// IsFatal reports whether err is or wraps a [FatalError].
+func IsFatal(err error) bool {
+	_, fatal := errors.AsType[*FatalError](err)
+	return fatal
+}
+
+// unprefixed returns the text of an error without the package's prefix, for use inside the text of another.
+func unprefixed(err error) string { return strings.TrimPrefix(fmt.Sprint(err), "consumer: ") }
 
 func join(partitions []TopicPartition) string {
 	names := make([]string, len(partitions))

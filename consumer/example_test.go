@@ -53,7 +53,7 @@ func Example() {
 	defer c.Close(ctx)
 	for record, err := range c.Records(ctx) {
 		if err != nil {
-			log.Print(err) // the consumer keeps retrying
+			log.Print(err) // the consumer retries; after a fatal error the loop ends
 			continue
 		}
 		fmt.Println(record.Offset, string(record.Value))

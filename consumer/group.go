@@ -98,9 +98,10 @@ func newGroup(c *Consumer) *group {
 }
 
 // errRejoin makes the member rejoin without backoff.
-var errRejoin = errors.New("consumer: a rebalance has begun")
+var errRejoin = errors.New("a rebalance has begun")
 
-// run maintains membership until g.ctx ends. It rejoins after failures, and passes non-retriable ones to Poll.
+// run maintains membership until g.ctx ends or an error is fatal. It rejoins after other failures, and passes
+// non-retriable ones to Poll.
 func (g *group) run() {
 	defer close(g.done)
 	for wait := g.c.o.RetryBackoff; g.ctx.Err() == nil; {
@@ -115,8 +116,11 @@ func (g *group) run() {
 			wait = g.c.o.RetryBackoff
 			continue
 		}
-		var fatal *GroupError
-		if errors.As(err, &fatal) {
+		if remedy := fatalRemedy(err); remedy != "" {
+			g.stop(&FatalError{Err: err, Remedy: remedy})
+			return
+		}
+		if _, rejected := errors.AsType[*GroupError](err); rejected {
 			g.c.mu.Lock()
 			g.c.raise(err)
 			g.c.mu.Unlock()
@@ -129,6 +133,18 @@ func (g *group) run() {
 		}
 		wait = backoff.Next(wait, 0, g.c.o.RetryBackoffMax)
 	}
+}
+
+// stop ends the membership for good. OnLost runs before Poll returns the error.
+func (g *group) stop(fatal *FatalError) {
+	g.c.log.Error("consumer stopped", "group", g.c.o.GroupID, "error", fatal)
+	if lost := g.lose(); len(lost) > 0 {
+		g.notifyLost(lost)
+	}
+	g.c.mu.Lock()
+	defer g.c.mu.Unlock()
+	g.c.fatal = fatal
+	signal(g.c.ready)
 }
 
 // awaitTopics waits for the first metadata refresh, before which a pattern matches nothing. It returns false if g.ctx
@@ -152,14 +168,14 @@ func (g *group) awaitTopics() bool {
 // retrying records a retriable failure of a group request, and reports it to Poll if such failures persist.
 func (g *group) retrying(cause error) {
 	g.c.log.Debug("group request failed; retrying", "group", g.c.o.GroupID, "error", cause)
-	err := cause
+	err := ownError(cause)
 	if !groupDenied(cause) {
 		err = g.outage.fail(cause, time.Now(), g.c.o.RequestTimeout)
 	}
 	if err != nil {
 		g.c.mu.Lock()
 		defer g.c.mu.Unlock()
-		g.c.raise(&GroupError{g.c.o.GroupID, "contact the coordinator", err})
+		g.c.raise(g.c.groupError("contact the coordinator", err))
 	}
 }
 
@@ -292,7 +308,7 @@ func (g *group) revoke(partitions []TopicPartition) bool {
 	})
 }
 
-// holdAndCommit stops delivery from partitions and starts their final automatic commit. The commit runs in the
+// holdAndCommit stops delivery from partitions and starts an automatic commit, which is their last. It runs in the
 // background so that a short Poll deadline cannot cancel it; the returned channel is closed when it has ended.
 func (g *group) holdAndCommit(partitions []TopicPartition) <-chan struct{} {
 	c := g.c
@@ -305,7 +321,7 @@ func (g *group) holdAndCommit(partitions []TopicPartition) <-chan struct{} {
 	}
 	var entries map[TopicPartition]commitEntry
 	if !c.o.DisableAutoCommit {
-		entries = c.prepareConsumed(partitions...)
+		entries = c.prepareConsumed()
 	}
 	done := make(chan struct{})
 	c.wg.Go(func() {

@@ -185,12 +185,12 @@ func TestProgressResetsTheBackoff(t *testing.T) {
 }
 
 func TestFailedOffsetRequests(t *testing.T) {
-	denied := codeError(codeTopicDenied).Error()
+	denied := ErrorCode(codeTopicDenied).Error()
 	d := newDriver(t, ResetEarliest)
 	d.want(d.respond(offsetResponse{err: errors.New("closed")}), "refresh; wait 100ms")
-	d.want(d.respond(offsetResponse{code: codeTopicDenied}), "t-0 at offset unknown: "+denied+"; wait 200ms")
+	d.want(d.respond(offsetResponse{code: codeTopicDenied}), "partition t-0: "+denied+"; wait 200ms")
 	d.want(d.offsets(-1), "invalidate; request log start")
-	d.want(d.respond(offsetResponse{code: codeTopicDenied}), "t-0 at offset unknown: "+denied+"; wait 100ms")
+	d.want(d.respond(offsetResponse{code: codeTopicDenied}), "partition t-0: "+denied+"; wait 100ms")
 	for _, unknown := range [][]int64{{-1}, {0, -1}} {
 		d.want(d.offsets(unknown...), "wait 100ms")
 		d.awaitBackoff()
@@ -297,9 +297,6 @@ func TestValidationAfterARollback(t *testing.T) {
 	d.want(d.elected(1, 4), "discard; invalidate; request end of epoch 3 from 1")
 	d.want(d.respond(offsetResponse{offset: 9, epoch: 3}),
 		"staying at 8@5: history-differs"+differs+"; at 8@3; fetch 8 from 1")
-	if d.committed.known {
-		t.Error("the committed offset may have been rolled back too")
-	}
 }
 
 // Fetches that carried an epoch unknown to the leader would be reported as diverging for ever.
@@ -395,10 +392,8 @@ func TestSeekToNearestResumesAStoppedPartition(t *testing.T) {
 // A consumer that reads a topic again must not treat the recreated topic as one that it has never read.
 func TestRecreationIsDetectedAcrossAssignments(t *testing.T) {
 	old := driverAt8(t, ResetLatest)
-	old.committed = Known(old.pos)
 	old.want(old.onMetadata(old.leader, secondID), "discard; invalidate; request log start")
-	if old.lastPosition() != (boundPosition{Position{8, epoch(5)}, firstID}) || old.committed.known ||
-		len(old.history.entries) > 0 {
+	if old.lastPosition() != (boundPosition{Position{8, epoch(5)}, firstID}) || len(old.history.entries) > 0 {
 		t.Errorf("after the recreation: %+v", old.machine)
 	}
 	d := newDriver(t, ResetLatest)

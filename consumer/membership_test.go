@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -56,18 +57,18 @@ func TestRebalanceOrder(t *testing.T) {
 		"eager": {
 			eager, firstJoin,
 			`commit 1 [0:10@5 1:10@5]; revoked [t-0 t-1]; join "m1"; sync m1 2; assigned [t-0]`,
-			`revoked [t-0]; join "m1"; sync m1 3; assigned [t-0 t-1]`,
-			"commit 3 [1:12@5]; revoked [t-0 t-1]; leave m1", 3,
+			`commit 2 [0:10@5]; revoked [t-0]; join "m1"; sync m1 3; assigned [t-0 t-1]`,
+			"commit 3 [0:10@5 1:12@5]; revoked [t-0 t-1]; leave m1", 3,
 		},
 		"cooperative": {
 			cooperative, firstJoin,
-			`join "m1"; sync m1 2; commit 2 [1:10@5]; revoked [t-1]; assigned []; join "m1"; sync m1 3; assigned []`,
+			`join "m1"; sync m1 2; commit 2 [0:10@5 1:10@5]; revoked [t-1]; assigned []; join "m1"; sync m1 3; assigned []`,
 			`join "m1"; sync m1 4; assigned [t-1]`,
 			"commit 4 [0:10@5 1:12@5]; revoked [t-0 t-1]; leave m1", 4,
 		},
 		"KIP-848": {
 			serverSide, firstHeartbeat,
-			"commit 2 [1:10@5]; revoked [t-1]; epoch 2 owns [0]; epoch 2 owns [0]",
+			"commit 2 [0:10@5 1:10@5]; revoked [t-1]; epoch 2 owns [0]; epoch 2 owns [0]",
 			"assigned [t-1]; epoch 3 owns [0 1]",
 			"commit 3 [0:10@5 1:12@5]; revoked [t-0 t-1]; epoch -1", 2,
 		},
@@ -110,19 +111,16 @@ func TestGroupErrorCodes(t *testing.T) {
 		{kmsg.Heartbeat, codeTimedOut, "", false},
 		{kmsg.Heartbeat, codeUnknownMemberID, lost + secondJoin, false},
 		{kmsg.Heartbeat, codeIllegalGeneration, lost + `join "m1"; sync m1 2; assigned [t-0 t-1]`, false},
-		{kmsg.Heartbeat, codeFencedInstanceID, lost + secondJoin, true},
 		{kmsg.Heartbeat, codeGroupDenied, rejoin, true},
 		{kmsg.JoinGroup, codeTimedOut, `join "m1"; ` + rejoin, false},
 		{kmsg.JoinGroup, codeRebalanceInProgress, `join "m1"; ` + rejoin, false},
 		{kmsg.JoinGroup, codeUnknownMemberID, `join "m1"; ` + lost + secondJoin, false},
-		{kmsg.JoinGroup, codeFencedInstanceID, `join "m1"; ` + lost + secondJoin, true},
 		{kmsg.JoinGroup, codeGroupDenied, `join "m1"; ` + rejoin, true},
 		{kmsg.SyncGroup, codeTimedOut, `join "m1"; sync m1 2; join "m1"; sync m1 3; assigned []`, false},
 		{kmsg.SyncGroup, codeRebalanceInProgress, `join "m1"; sync m1 2; join "m1"; sync m1 3; assigned []`, false},
 		{kmsg.SyncGroup, codeUnknownMemberID, `join "m1"; sync m1 2; ` + lost + third, false},
 		{kmsg.SyncGroup, codeIllegalGeneration,
 			`join "m1"; sync m1 2; ` + lost + `join "m1"; sync m1 3; assigned [t-0 t-1]`, false},
-		{kmsg.SyncGroup, codeFencedInstanceID, `join "m1"; sync m1 2; ` + lost + third, true},
 		{kmsg.SyncGroup, codeGroupDenied, `join "m1"; sync m1 2; join "m1"; sync m1 3; assigned []`, true},
 		{kmsg.ConsumerGroupHeartbeat, codeTimedOut, "epoch 1 subscribes [t] owns [0 1]", false},
 		{kmsg.ConsumerGroupHeartbeat, codeUnknownMemberID, lost + newHeartbeat, false},
@@ -148,7 +146,7 @@ func TestGroupErrorCodes(t *testing.T) {
 			// The sticky assignors must not trust the claims of a member that was removed.
 			joins, _ := sent[*kmsg.JoinGroupRequest](v)
 			for _, join := range joins {
-				removed := join.MemberID != "m1" && c.code != codeFencedInstanceID
+				removed := join.MemberID != "m1"
 				if s := subscriptionIn(v, join); removed && (s.Generation != -1 || len(s.OwnedPartitions) > 0) {
 					t.Errorf("%q claims %+v", join.MemberID, s)
 				}
@@ -162,6 +160,50 @@ func TestGroupErrorCodes(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A member that rejoined after FENCED_INSTANCE_ID would fence the instance that has replaced it, and so on forever.
+func TestAFatalErrorStopsTheConsumer(t *testing.T) {
+	for api, codes := range map[kmsg.Key][]ErrorCode{
+		kmsg.Heartbeat: {CodeFencedInstanceID},
+		kmsg.SyncGroup: {CodeFencedInstanceID, CodeInconsistentGroupProtocol},
+		kmsg.JoinGroup: {CodeFencedInstanceID, CodeInconsistentGroupProtocol, CodeInvalidGroupID, CodeInvalidSessionTimeout},
+		kmsg.ConsumerGroupHeartbeat: {
+			CodeFencedInstanceID, CodeUnreleasedInstanceID, CodeUnsupportedAssignor, CodeUnsupportedVersion,
+			CodeGroupIDNotFound, CodeInvalidRequest,
+		},
+	} {
+		for _, code := range codes {
+			virtually(t, fmt.Sprint(api.Name(), " ", int16(code)), func(t *testing.T, v *virtualCluster) {
+				protocol := cooperative
+				if api == kmsg.ConsumerGroupHeartbeat {
+					protocol = serverSide
+				}
+				v.joinAndRead(protocol, static)
+				v.fail(api, int16(code))
+				if api == kmsg.JoinGroup || api == kmsg.SyncGroup {
+					v.reassign(0, 1)
+				}
+				_, errs := v.consume(time.Hour)
+				if len(errs) != 1 || !IsFatal(errs[0]) || time.Since(v.began) > time.Minute {
+					t.Fatalf("Records yielded %v and ended after %v; want it to end with a fatal error", errs,
+						time.Since(v.began))
+				}
+				wantError[*GroupError](t, errs[0], code)
+				v.want("prefixes in the message", strings.Count(errs[0].Error(), "consumer: "), "1")
+				v.locked(func() {
+					v.want("the last step", v.history[len(v.history)-1], "lost [t-0 t-1]")
+					v.history = nil
+				})
+
+				v.idle(time.Minute)
+				_, err := v.Poll(v.within(time.Second))
+				wantIs(t, err, errs[0])
+				v.ok(v.Close(context.Background()))
+				v.wantHistory("") // it neither joins nor commits nor leaves
+			})
+		}
 	}
 }
 
@@ -199,7 +241,7 @@ func TestGroupRequestsCarryTheOptions(t *testing.T) {
 		v.want("offset fetch", []any{f.RequireStable, f.Groups[0].MemberID, f.Groups[0].MemberEpoch}, "[true <nil> -1]")
 		v.locked(func() { v.history = nil })
 		v.ok(v.Close(context.Background()))
-		v.wantHistory("revoked [t-0]") // a static member keeps its place (KIP-345)
+		v.wantHistory("commit 2 [0:10@5]; revoked [t-0]") // a static member keeps its place (KIP-345)
 	})
 	virtually(t, "KIP-848", func(t *testing.T, v *virtualCluster) {
 		edit(v, func(_ *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) {

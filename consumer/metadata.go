@@ -340,7 +340,7 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 	}
 	for _, t := range resp.Topics {
 		if t.Topic != nil && needed[*t.Topic] && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
-			c.raise(&PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: codeError(t.ErrorCode)})
+			c.raise(&PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: ErrorCode(t.ErrorCode)})
 		}
 	}
 	if r.incomplete++; complete {
@@ -371,7 +371,7 @@ func (c *Consumer) noLeaderCause(p *partition) error {
 	case c.refreshing.err != nil:
 		return c.refreshing.err
 	case p.m.described:
-		return codeError(codeLeaderNotAvailable)
+		return ErrorCode(codeLeaderNotAvailable)
 	}
-	return codeError(codeUnknownTopicOrPartition)
+	return ErrorCode(codeUnknownTopicOrPartition)
 }

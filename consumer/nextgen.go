@@ -69,7 +69,7 @@ func (p *nextGen) runSession(g *group) error {
 }
 
 // errFenced stands for UNKNOWN_MEMBER_ID or FENCED_MEMBER_EPOCH in a heartbeat response.
-var errFenced = errors.New("consumer: member fenced by the group coordinator")
+var errFenced = errors.New("member fenced by the group coordinator")
 
 // endSession ends the membership after a failed heartbeat. The member rejoins at epoch 0, where it must own no
 // partitions.
@@ -145,9 +145,9 @@ func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 	case code == codeUnknownMemberID || code == codeFencedMemberEpoch:
 		return false, errFenced
 	case retriable(code):
-		return true, codeError(code)
+		return true, ErrorCode(code)
 	default:
-		return false, &GroupError{g.c.o.GroupID, "heartbeat", codeError(code)}
+		return false, &GroupError{g.c.o.GroupID, "heartbeat", ErrorCode(code)}
 	}
 	p.topics, p.ownedSent = append([]string{}, topics...), true
 	p.epoch = resp.MemberEpoch
@@ -272,7 +272,7 @@ func (g *group) findCoordinator(ctx context.Context) (int32, error) {
 	case code == codeNone:
 		return node, nil
 	case retriable(code):
-		return -1, codeError(code)
+		return -1, ErrorCode(code)
 	}
-	return -1, &GroupError{g.c.o.GroupID, "find the coordinator", codeError(code)}
+	return -1, &GroupError{g.c.o.GroupID, "find the coordinator", ErrorCode(code)}
 }

@@ -12,8 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/sasl"
 )
 
 // Isolation controls the visibility of transactional records (isolation.level, KIP-98).
@@ -41,8 +39,8 @@ const (
 type Protocol string
 
 const (
-	// Classic is the JoinGroup and SyncGroup protocol, in which the group leader assigns partitions.
-	Classic Protocol = "classic"
+	// ClassicProtocol is the JoinGroup and SyncGroup protocol, in which the group leader assigns partitions.
+	ClassicProtocol Protocol = "classic"
 	// ConsumerProtocol is the KIP-848 protocol, in which the coordinator assigns partitions. It requires Stele or Kafka
 	// 4.0 or later.
 	ConsumerProtocol Protocol = "consumer"
@@ -65,10 +63,10 @@ type Options struct {
 	// GroupInstanceID enables static membership (group.instance.id, KIP-345): a member that restarts within the session
 	// timeout keeps its partitions.
 	GroupInstanceID string
-	// Protocol is the group protocol (group.protocol). Default: Classic.
+	// Protocol is the group protocol (group.protocol). Default: ClassicProtocol.
 	Protocol Protocol
-	// Assignors lists the assignors for Classic in order of preference (partition.assignment.strategy). Default:
-	// RangeAssignor, CooperativeStickyAssignor.
+	// Assignors lists the assignors for ClassicProtocol in order of preference (partition.assignment.strategy).
+	// Default: RangeAssignor, CooperativeStickyAssignor.
 	Assignors []Assignor
 	// RemoteAssignor names the server-side assignor for ConsumerProtocol (group.remote.assignor). By default the
 	// coordinator chooses.
@@ -90,7 +88,8 @@ type Options struct {
 	// DisableAutoCommit turns off automatic commits, including those on revocation and Close
 	// (enable.auto.commit=false).
 	DisableAutoCommit bool
-	// AutoCommitInterval is how often Poll commits the positions (auto.commit.interval.ms). Default: 5 s.
+	// AutoCommitInterval is how often Poll commits the positions, changed or not (auto.commit.interval.ms).
+	// Default: 5 s.
 	AutoCommitInterval time.Duration
 
 	// FetchMinBytes is the amount of data that a broker waits for before it responds (fetch.min.bytes). Default: 1.
@@ -115,15 +114,18 @@ type Options struct {
 	// MaxPollInterval is the longest time allowed between Polls before the consumer gives up its partitions
 	// (max.poll.interval.ms). Default: 5 min.
 	MaxPollInterval time.Duration
-	// SessionTimeout is how long the coordinator waits for a heartbeat before it removes a Classic member
+	// SessionTimeout is how long the coordinator waits for a heartbeat before it removes a ClassicProtocol member
 	// (session.timeout.ms). Default: 45 s.
 	SessionTimeout time.Duration
-	// HeartbeatInterval is the time between Classic heartbeats (heartbeat.interval.ms). Default: 3 s or a third of
-	// SessionTimeout, whichever is less.
+	// HeartbeatInterval is the time between heartbeats of ClassicProtocol (heartbeat.interval.ms). Default: 3 s or a
+	// third of SessionTimeout, whichever is less.
 	HeartbeatInterval time.Duration
 
 	// RequestTimeout limits the wait for one response (request.timeout.ms). Default: 30 s.
 	RequestTimeout time.Duration
+	// APITimeout limits the retries of a commit or an offset query, unless its context ends earlier
+	// (default.api.timeout.ms). Default: twice RequestTimeout.
+	APITimeout time.Duration
 	// RetryBackoff is the initial retry delay, which doubles up to RetryBackoffMax (retry.backoff.ms,
 	// retry.backoff.max.ms). Defaults: 100 ms and 1 s.
 	RetryBackoff, RetryBackoffMax time.Duration
@@ -152,9 +154,9 @@ type Options struct {
 	// TLSHandshake, if set, is used instead of TLS to secure a connection to address (host:port). Package clientconfig
 	// sets it, and SASL, from a Kafka client's properties file.
 	TLSHandshake func(ctx context.Context, conn net.Conn, address string) (net.Conn, error)
-	// SASL lists the authentication mechanisms in order of preference. A connection authenticates again before its
-	// session expires (KIP-368).
-	SASL []sasl.Mechanism
+	// SASL lists the authentication mechanisms in order of preference, such as the result of [SASLPlain]. A connection
+	// authenticates again before its session expires (KIP-368).
+	SASL []SASLMechanism
 	// Dialer, if set, opens broker connections. TLS, if configured, is added on top.
 	Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 }
@@ -214,11 +216,12 @@ func list(v string) (parts []string) {
 var properties = []property{
 	{"allow.auto.create.topics", flag(func(o *Options) *bool { return &o.AllowAutoCreateTopics }, false)},
 	{"auto.commit.interval.ms", millis(func(o *Options) *time.Duration { return &o.AutoCommitInterval })},
-	{"auto.offset.reset", func(o *Options, v string) (err error) { o.Reset, err = ParseResetPolicy(v); return err }},
+	{"auto.offset.reset", func(o *Options, v string) (err error) { o.Reset, err = parseResetPolicy(v); return err }},
 	{"bootstrap.servers", func(o *Options, v string) error { o.BootstrapServers = list(v); return nil }},
 	{"check.crcs", flag(func(o *Options) *bool { return &o.SkipCRCs }, true)},
 	{"client.id", text(func(o *Options) *string { return &o.ClientID })},
 	{"client.rack", text(func(o *Options) *string { return &o.ClientRack })},
+	{"default.api.timeout.ms", millis(func(o *Options) *time.Duration { return &o.APITimeout })},
 	{"enable.auto.commit", flag(func(o *Options) *bool { return &o.DisableAutoCommit }, true)},
 	{"fetch.max.bytes", number(func(o *Options) *int32 { return &o.FetchMaxBytes })},
 	{"fetch.max.wait.ms", millis(func(o *Options) *time.Duration { return &o.FetchMaxWait })},
@@ -280,7 +283,7 @@ func (o *Options) Set(name, value string) error {
 }
 
 func (o *Options) checkProtocol() error {
-	if o.Protocol != "" && o.Protocol != Classic && o.Protocol != ConsumerProtocol {
+	if o.Protocol != "" && o.Protocol != ClassicProtocol && o.Protocol != ConsumerProtocol {
 		return fmt.Errorf("group.protocol %s: must be classic or consumer", o.Protocol)
 	}
 	return nil
@@ -315,7 +318,7 @@ func (o *Options) complete() error {
 		return errors.New("consumer: auto.offset.reset: the duration must not be negative")
 	}
 	fill(&o.ClientID, "stele-consumer")
-	fill(&o.Protocol, Classic)
+	fill(&o.Protocol, ClassicProtocol)
 	if len(o.Assignors) == 0 {
 		o.Assignors = []Assignor{RangeAssignor, CooperativeStickyAssignor}
 	}
@@ -329,6 +332,7 @@ func (o *Options) complete() error {
 	fill(&o.SessionTimeout, 45*time.Second)
 	fill(&o.HeartbeatInterval, min(3*time.Second, o.SessionTimeout/3))
 	fill(&o.RequestTimeout, 30*time.Second)
+	fill(&o.APITimeout, 2*o.RequestTimeout)
 	fill(&o.RetryBackoff, 100*time.Millisecond)
 	fill(&o.RetryBackoffMax, max(time.Second, o.RetryBackoff))
 	fill(&o.MetadataMaxAge, 5*time.Minute)
@@ -345,6 +349,9 @@ func (o *Options) complete() error {
 		if d < 0 {
 			return fmt.Errorf("consumer: %s must not be negative", name)
 		}
+	}
+	if o.APITimeout < 0 {
+		return errors.New("consumer: default.api.timeout.ms must not be negative")
 	}
 	if o.FetchMinBytes < 0 || o.FetchMaxBytes < 0 || o.MaxPartitionFetchBytes < 0 || o.MaxPollRecords < 0 {
 		return errors.New("consumer: fetch sizes and max.poll.records must not be negative")

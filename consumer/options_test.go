@@ -27,7 +27,7 @@ func TestPropertiesSetTheirOptions(t *testing.T) {
 		"fetch.min.bytes=2147483647":                 {FetchMinBytes: 1<<31 - 1},
 		"group.id=g":                                 {GroupID: "g"},
 		"group.instance.id=i":                        {GroupInstanceID: "i"},
-		"group.protocol=classic":                     {Protocol: Classic},
+		"group.protocol=classic":                     {Protocol: ClassicProtocol},
 		"group.protocol=consumer":                    {Protocol: ConsumerProtocol},
 		"group.remote.assignor=range":                {RemoteAssignor: "range"},
 		"heartbeat.interval.ms=3":                    {HeartbeatInterval: 3 * ms},
@@ -68,12 +68,12 @@ func TestPropertiesSetTheirOptions(t *testing.T) {
 func TestOptionDefaults(t *testing.T) {
 	servers := []string{"a:1"}
 	want := Options{
-		BootstrapServers: servers, ClientID: "stele-consumer", Protocol: Classic, Logger: slog.Default(),
+		BootstrapServers: servers, ClientID: "stele-consumer", Protocol: ClassicProtocol, Logger: slog.Default(),
 		Assignors: []Assignor{RangeAssignor, CooperativeStickyAssignor}, AutoCommitInterval: 5 * time.Second,
 		FetchMinBytes: 1, FetchMaxWait: 500 * ms, FetchMaxBytes: 50 << 20, MaxPartitionFetchBytes: 1 << 20,
 		MaxPollRecords: 500, MaxPollInterval: 5 * time.Minute, SessionTimeout: 45 * time.Second,
 		HeartbeatInterval: 3 * time.Second, RequestTimeout: 30 * time.Second, RetryBackoff: 100 * ms,
-		RetryBackoffMax: time.Second, MetadataMaxAge: 5 * time.Minute,
+		RetryBackoffMax: time.Second, MetadataMaxAge: 5 * time.Minute, APITimeout: time.Minute,
 	}
 	o := Options{BootstrapServers: servers}
 	if err := o.complete(); err != nil || !reflect.DeepEqual(o, want) {

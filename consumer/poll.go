@@ -17,9 +17,10 @@ type job struct {
 // Poll waits for records and returns them. While it waits, it runs the rebalance callbacks and OnReset and starts
 // automatic commits. Records of the previous Fetch that the program did not take are returned again.
 //
-// Errors other than that of ctx, ErrClosed and ErrConcurrentPoll concern a partition or the group, and the program may
-// poll again. A LogTruncationError, OffsetOutOfRangeError or NoOffsetError is repeated until the partition is sought or
-// paused; records of other partitions are returned in between.
+// After a [FatalError] the consumer has stopped: every later Poll returns it again, and the program should call Close.
+// Other errors, except that of ctx, ErrClosed and ErrConcurrentPoll, concern a partition or the group, and the program
+// may poll again. A LogTruncationError, OffsetOutOfRangeError or NoOffsetError is repeated until the partition is sought
+// or paused; records of other partitions are returned in between.
 func (c *Consumer) Poll(ctx context.Context) (*Fetch, error) {
 	if !c.polling.CompareAndSwap(false, true) {
 		return nil, ErrConcurrentPoll
@@ -62,8 +63,8 @@ func (c *Consumer) Poll(ctx context.Context) (*Fetch, error) {
 }
 
 // Records polls and yields records as they arrive. Errors of Poll are yielded with a nil record, and the loop may
-// continue after them; a repeated error is followed by a wait of retry.backoff.ms. The iteration ends when ctx ends or
-// the consumer is closed.
+// continue after them; a repeated error is followed by a wait of retry.backoff.ms. The iteration ends when ctx ends, when
+// the consumer is closed, and after it has yielded a [FatalError].
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		var last error
@@ -75,7 +76,7 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 			case err != nil && (ctx.Err() != nil || errors.Is(err, ErrClosed)):
 				return
 			case err != nil:
-				if !yield(nil, err) {
+				if !yield(nil, err) || IsFatal(err) {
 					return
 				}
 				if repeated {
@@ -147,7 +148,7 @@ func (c *Consumer) maintain() time.Time {
 	}
 	if now := time.Now(); now.Sub(c.lastCommit) >= c.o.AutoCommitInterval {
 		c.lastCommit = now
-		if commit := c.prepareConsumed(); commit != nil {
+		if commit := c.prepareConsumed(); len(commit) > 0 {
 			c.committing = true
 			c.wg.Go(func() { c.autoCommit(commit) })
 		}
@@ -176,6 +177,9 @@ func (c *Consumer) collect() (*Fetch, error) {
 		err := c.raised[0]
 		c.raised = c.raised[1:]
 		return nil, err
+	}
+	if c.fatal != nil {
+		return nil, c.fatal
 	}
 	// A new failure comes before records. A reported one alternates with them, so that neither starves.
 	var repeated error

@@ -62,8 +62,7 @@ type machine struct {
 	rollback Epoch
 	previous boundPosition // from an earlier assignment or topic ID, until a new position is set
 
-	history   history
-	committed Optional[Position] // last known committed position
+	history history
 
 	replica      int32 // preferred read replica, or -1
 	replicaUntil time.Time
@@ -260,7 +259,7 @@ func (m *machine) resetBackoff() { m.attempts, m.retryAt, m.outage = 0, time.Tim
 // retry handles a retriable failure: err, or the error code if err is nil.
 func (m *machine) retry(code int16, err error, now time.Time) effects {
 	if err == nil {
-		err = codeError(code)
+		err = ErrorCode(code)
 	}
 	m.backoff(now)
 	return effects{refresh: true, raise: m.unavailable(err, now)}
@@ -299,7 +298,7 @@ func (m *machine) onMetadata(leader leaderAndEpoch, id [16]byte) (eff effects) {
 		m.lookup.restart()
 	}
 	if recreated || rolledBack {
-		m.committed, m.confirmed = Optional[Position]{}, confirmations
+		m.confirmed = confirmations
 		m.generation++
 	}
 	switch {
@@ -407,7 +406,6 @@ func (m *machine) seekNearest(now time.Time) (eff effects) {
 
 // restore starts from a committed position and validates it.
 func (m *machine) restore(to Position, consumed bool) {
-	m.committed = Known(to)
 	m.history.clear()
 	m.setPosition(to, consumed)
 	m.check()
@@ -479,13 +477,13 @@ func (m *machine) onFetch(tag fetchTag, f fetchResult, now time.Time) (use bool,
 		m.begin("", m.t.policy)
 	case f.code == codeCorruptMessage:
 		m.backoff(now)
-		eff.raise = &CorruptRecordError{TopicPartition: m.tp, Offset: m.ahead.Offset, Err: codeError(f.code)}
+		eff.raise = &CorruptRecordError{TopicPartition: m.tp, Offset: m.ahead.Offset, Err: ErrorCode(f.code)}
 	case retriable(f.code):
 		m.replica, m.interrupted = -1, true
 		eff = m.retry(f.code, f.err, now)
 	default:
 		m.backoff(now)
-		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: Known(m.ahead.Offset), Err: codeError(f.code)}
+		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: Known(m.ahead.Offset), Err: ErrorCode(f.code)}
 	}
 	return false, eff
 }
@@ -520,7 +518,7 @@ func (m *machine) onResponse(a offsetResponse, now time.Time) (eff effects) {
 		}
 	case a.code != codeNone:
 		m.backoff(now)
-		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: m.offset(), Err: codeError(a.code)}
+		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: m.offset(), Err: ErrorCode(a.code)}
 	case m.lookup != nil && m.lookup.step == stepTime:
 		m.resetBackoff()
 		m.onTimestampOffset(a, now, &eff)
@@ -549,7 +547,7 @@ func (m *machine) onCommitted(a offsetResponse, now time.Time, eff *effects) {
 		*eff = m.retry(a.code, a.err, now)
 	case a.code != codeNone:
 		m.backoff(now)
-		eff.raise = &PartitionError{TopicPartition: m.tp, Err: codeError(a.code)}
+		eff.raise = &PartitionError{TopicPartition: m.tp, Err: ErrorCode(a.code)}
 	case a.offset < 0 && differentTopics(m.previous.id, m.id):
 		m.resetBackoff()
 		m.has, m.pos, m.confirmed = true, m.previous.Position, confirmations

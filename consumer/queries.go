@@ -2,9 +2,10 @@ package consumer
 
 import (
 	"context"
+	"errors"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // TimedPosition is a result of [Consumer.OffsetsForTimes].
@@ -13,8 +14,10 @@ type TimedPosition struct {
 	Timestamp time.Time // timestamp of the record at Position
 }
 
-// BeginningOffsets returns the log start offsets of the partitions, which need not be assigned. Retriable partition
-// errors, including an unknown topic, are retried until ctx ends; others are returned as a [PartitionError].
+// BeginningOffsets returns the log start offsets of the partitions, which need not be assigned. Connection failures
+// and retriable errors, including an unknown topic, are retried until ctx ends or Options.APITimeout has passed. If the
+// call fails, the error is a [PartitionError], an [AuthenticationError] or [ErrClosed], and the result holds the
+// partitions that did succeed.
 func (c *Consumer) BeginningOffsets(
 	ctx context.Context, partitions ...TopicPartition,
 ) (map[TopicPartition]Position, error) {
@@ -35,14 +38,11 @@ func (c *Consumer) ends(
 		requests[tp] = offsetRequest{kind: kind, timestamp: timestamp}
 	}
 	responses, err := c.query(ctx, requests)
-	if err != nil {
-		return nil, err
-	}
 	ends := map[TopicPartition]Position{}
 	for tp, a := range responses {
 		ends[tp] = Position{a.offset, fromWire(a.epoch)}
 	}
-	return ends, nil
+	return ends, err
 }
 
 // OffsetsForTimes returns, for each partition, the position of the first record whose timestamp is at or after the
@@ -56,65 +56,97 @@ func (c *Consumer) OffsetsForTimes(
 		requests[tp] = offsetRequest{kind: kindTimestamp, timestamp: max(0, at.UnixMilli())}
 	}
 	responses, err := c.query(ctx, requests)
-	if err != nil {
-		return nil, err
-	}
 	found := map[TopicPartition]TimedPosition{}
 	for tp, a := range responses {
 		if a.offset >= 0 {
 			found[tp] = TimedPosition{Position{a.offset, fromWire(a.epoch)}, time.UnixMilli(a.timestamp)}
 		}
 	}
-	return found, nil
+	return found, err
 }
 
-// query sends ListOffsets to the partitions' leaders, retrying retriable errors until ctx ends.
+// query sends ListOffsets to the partitions' leaders, with retries. It also returns the responses that it has if it fails.
 func (c *Consumer) query(
 	ctx context.Context, requests map[TopicPartition]offsetRequest,
 ) (map[TopicPartition]offsetResponse, error) {
 	done := map[TopicPartition]offsetResponse{}
-	var last error
-	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
-		byNode, err := c.leaders(ctx, requests)
-		if err != nil {
-			return nil, err
-		}
-		for node, batch := range byNode {
-			before := c.lastRejection()
+	err := c.retry(ctx, func(ctx context.Context) error { return c.queryOnce(ctx, requests, done) })
+	if err == nil || errors.Is(err, ErrClosed) || errors.As(err, new(*AuthenticationError)) {
+		return done, err
+	}
+	if failure, ok := errors.AsType[*PartitionError](err); ok {
+		return done, failure
+	}
+	return done, &PartitionError{TopicPartition: sortedKeys(requests)[0], Err: ownError(err)}
+}
+
+// queryOnce moves the partitions that succeed from requests to done, and returns an error if any are left.
+func (c *Consumer) queryOnce(
+	ctx context.Context, requests map[TopicPartition]offsetRequest, done map[TopicPartition]offsetResponse,
+) error {
+	byNode, err := c.leaders(ctx, requests)
+	if err != nil {
+		return err
+	}
+	type result struct {
+		batch     []pendingRequest
+		responses map[TopicPartition]offsetResponse
+		err       error
+	}
+	results := make(chan result, len(byNode))
+	for node, batch := range byNode {
+		go func() { // concurrently, so that a broker that hangs does not use up the time of the others
 			responses, err := c.listOffsets(ctx, node, batch)
-			if err != nil {
-				if rejected := c.lastRejection(); rejected != before {
-					return nil, rejected
-				}
-				last = err
-				continue
-			}
-			for tp, a := range responses {
-				switch {
-				case a.code == codeNone:
-					done[tp] = a
-					delete(requests, tp)
-				case retriable(a.code):
-					last = &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
-				default:
-					return nil, &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
-				}
-			}
-		}
-		if len(requests) == 0 {
-			return done, nil
-		}
-		if last == nil {
-			last = &PartitionError{TopicPartition: sortedKeys(requests)[0], Err: codeError(codeUnknownTopicOrPartition)}
-		}
-		select {
-		case <-ctx.Done():
-			return nil, last
-		case <-c.ctx.Done():
-			return nil, ErrClosed
-		case <-time.After(wait):
+			results <- result{batch, responses, err}
+		}()
+	}
+	var failure error
+	fail := func(tp TopicPartition, err error) {
+		if failure == nil || transient(failure) { // an error that ends the retries takes precedence
+			failure = &PartitionError{TopicPartition: tp, Err: ownError(err)}
 		}
 	}
+	for range byNode {
+		r := <-results
+		if r.err != nil {
+			fail(r.batch[0].p.tp, r.err)
+		}
+		for tp, a := range r.responses {
+			if a.code != codeNone {
+				fail(tp, ErrorCode(a.code))
+				continue
+			}
+			done[tp] = a
+			delete(requests, tp)
+		}
+	}
+	if failure == nil && len(requests) > 0 {
+		tp := sortedKeys(requests)[0]
+		fail(tp, c.whyNoLeader(tp))
+	}
+	return failure
+}
+
+// whyNoLeader tells a partition without a leader from one that does not exist.
+func (c *Consumer) whyNoLeader(tp TopicPartition) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if t := c.cluster.topics[tp.Topic]; t != nil {
+		if _, exists := t.partitions[tp.Partition]; exists {
+			return CodeLeaderNotAvailable
+		}
+	}
+	return CodeUnknownTopicOrPartition
+}
+
+// rejectedTopic returns an error if a Metadata response rejects a topic for good, for example for a missing ACL.
+func rejectedTopic(resp *kmsg.MetadataResponse) error {
+	for _, t := range resp.Topics {
+		if t.Topic != nil && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
+			return &PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: ErrorCode(t.ErrorCode)}
+		}
+	}
+	return nil
 }
 
 // leaders refreshes metadata and groups the requests by leader. Partitions without a leader are omitted.
@@ -128,7 +160,11 @@ func (c *Consumer) leaders(
 	for tp := range requests {
 		topics = append(topics, tp.Topic)
 	}
-	if _, err := c.loadMetadata(ctx, topics, false); err != nil {
+	resp, err := c.loadMetadata(ctx, topics, false)
+	if err != nil {
+		return nil, err
+	}
+	if err := rejectedTopic(resp); err != nil {
 		return nil, err
 	}
 	byNode := map[int32][]pendingRequest{}
@@ -182,38 +218,35 @@ func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, e
 	}
 }
 
-// Committed returns the group's committed positions, omitting partitions that have none. It fails with a [GroupError]
-// or a [PartitionError].
+// Committed returns the group's committed positions, omitting partitions that have none. It retries like
+// [Consumer.Commit], and fails with a [GroupError], which may wrap a [PartitionError].
 func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]Position, error) {
+	if c.o.GroupID == "" {
+		return nil, errNoGroup
+	}
 	committed := map[TopicPartition]Position{}
 	if len(partitions) == 0 {
 		return committed, nil
 	}
-	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
+	err := c.retry(ctx, func(ctx context.Context) error {
 		responses, err := c.fetchCurrentCommits(ctx, partitions)
 		if err != nil {
-			return nil, &GroupError{c.o.GroupID, "fetch offsets", err}
+			return err
 		}
-		var again error
-		for tp, a := range responses {
-			switch {
-			case retriable(a.code) || a.code == codeStaleMemberEpoch:
-				again = &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
+		for _, tp := range sortedKeys(responses) {
+			switch a := responses[tp]; {
 			case a.code != codeNone:
-				return nil, &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
+				return &PartitionError{TopicPartition: tp, Err: ErrorCode(a.code)}
 			case a.offset >= 0:
 				committed[tp] = Position{a.offset, fromWire(a.epoch)}
 			}
 		}
-		if again == nil {
-			return committed, nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil, again
-		case <-time.After(wait):
-		}
+		return nil
+	})
+	if err != nil {
+		return nil, c.groupError("fetch offsets", err)
 	}
+	return committed, nil
 }
 
 // fetchCurrentCommits fetches committed offsets under the topics' current IDs. Topics that do not exist are omitted.
@@ -224,10 +257,8 @@ func (c *Consumer) fetchCurrentCommits(
 	if err != nil {
 		return nil, err
 	}
-	for _, t := range resp.Topics {
-		if t.Topic != nil && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
-			return nil, &PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: codeError(t.ErrorCode)}
-		}
+	if err := rejectedTopic(resp); err != nil {
+		return nil, err
 	}
 	ids := map[TopicPartition][16]byte{}
 	c.mu.Lock()

@@ -57,10 +57,13 @@ func TestOffsetQueryErrors(t *testing.T) {
 		v.fail(kmsg.ListOffsets, slices.Repeat([]int16{codeNotLeader}, 4)...)
 		wantError[*PartitionError](t, end(tp0), kerr.NotLeaderForPartition)
 		v.set(func() { v.logs[1].leader = -1 })
-		for _, tp := range []TopicPartition{{"missing", 0}, {"t", 7}, tp1} {
+		for _, tp := range []TopicPartition{{"missing", 0}, {"t", 7}} {
 			v.want("partition", wantError[*PartitionError](t, end(tp), kerr.UnknownTopicOrPartition).TopicPartition,
 				tp.String())
 		}
+		found, err := v.EndOffsets(v.within(time.Second), tp0, tp1)
+		v.want("leaderless", wantError[*PartitionError](t, err, CodeLeaderNotAvailable).TopicPartition, "t-1")
+		v.want("the partitions with a leader", found, "map[t-0:10@5]")
 		v.set(func() { v.logs[1].leader = 9 }) // not a known broker
 		if err := end(tp1); err == nil || kerr.IsRetriable(err) {
 			t.Errorf("got %v, want the connection error", err)
@@ -72,9 +75,13 @@ func TestOffsetQueryErrors(t *testing.T) {
 		v.open(nil)
 		v.setDown(true)
 		_, err := v.EndOffsets(v.within(time.Hour), tp0)
-		v.want("fails within request.timeout.ms", err != nil && time.Since(v.began) <= 30*time.Second, "true")
+		wantError[*PartitionError](t, err, context.DeadlineExceeded)
 		_, err = v.Committed(v.within(time.Hour), tp0)
-		wantError[*GroupError](t, err, nil)
+		wantError[*GroupError](t, err, context.DeadlineExceeded)
+		v.want("twice default.api.timeout.ms", time.Since(v.began), "2m0s")
+		time.AfterFunc(45*time.Second, func() { v.setDown(false) })
+		_, err = v.EndOffsets(v.within(time.Hour), tp0)
+		v.ok(err)
 	})
 }
 

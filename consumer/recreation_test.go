@@ -151,7 +151,7 @@ func TestRecreationRestartsTheFetchSession(t *testing.T) {
 }
 
 func TestOnlyStalePositionsAreIgnored(t *testing.T) {
-	denied := codeError(codeGroupDenied)
+	denied := ErrorCode(codeGroupDenied)
 	err := ignoreStale(&CommitError{"g", map[TopicPartition]error{tp0: ErrStalePosition, tp1: denied}})
 	if !errors.Is(err, denied) || errors.Is(err, ErrStalePosition) {
 		t.Errorf("got %v", err)

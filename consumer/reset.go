@@ -1,6 +1,7 @@
 package consumer
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
@@ -59,6 +60,14 @@ func (p ResetPolicy) String() string {
 // ParseResetPolicy parses a value of auto.offset.reset: earliest, latest, none, nearest, or "by_duration:" followed by
 // a non-negative ISO 8601 duration, such as by_duration:P7D.
 func ParseResetPolicy(text string) (ResetPolicy, error) {
+	policy, err := parseResetPolicy(text)
+	if err != nil {
+		return ResetPolicy{}, fmt.Errorf("consumer: auto.offset.reset=%s: %w", text, err)
+	}
+	return policy, nil
+}
+
+func parseResetPolicy(text string) (ResetPolicy, error) {
 	for _, p := range []ResetPolicy{ResetEarliest, ResetLatest, ResetNone, ResetNearest} {
 		if text == p.String() {
 			return p, nil
@@ -66,12 +75,11 @@ func ParseResetPolicy(text string) (ResetPolicy, error) {
 	}
 	iso, ok := strings.CutPrefix(text, "by_duration:")
 	if !ok {
-		return ResetPolicy{},
-			fmt.Errorf("consumer: auto.offset.reset=%s: use earliest, latest, none, nearest or by_duration:<ISO 8601 duration>", text)
+		return ResetPolicy{}, errors.New("use earliest, latest, none, nearest or by_duration:<ISO 8601 duration>")
 	}
 	d, err := parseISODuration(iso)
 	if err != nil {
-		return ResetPolicy{}, fmt.Errorf("consumer: auto.offset.reset=%s: %w", text, err)
+		return ResetPolicy{}, err
 	}
 	return ResetByDuration(d), nil
 }

@@ -69,10 +69,14 @@ func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consu
 		return consumer.Options{}, nil, err
 	}
 	d := admin.NewDialer(s.bootstrap)
-	return consumer.Options{
+	options := consumer.Options{
 		BootstrapServers: s.bootstrap, ClientID: s.id, ClientRack: s.rack, RetryBackoff: 20 * time.Millisecond,
-		RequestTimeout: cmp.Or(s.timeout, 10*time.Second), Dialer: d.Dial, TLSHandshake: s.TLSHandshake, SASL: s.SASL,
-	}, d, nil
+		RequestTimeout: cmp.Or(s.timeout, 10*time.Second), Dialer: d.Dial, TLSHandshake: s.TLSHandshake,
+	}
+	for _, mechanism := range s.SASL {
+		options.SASL = append(options.SASL, consumer.AdaptSASL(mechanism))
+	}
+	return options, d, nil
 }
 
 // controllerAccess returns the credentials of the client that connect has created.

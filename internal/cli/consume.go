@@ -6,18 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/kafka"
 )
 
 type consumeOptions struct {
@@ -45,7 +44,12 @@ func newConsume(e *env) *cobra.Command {
 --output json print one JSON object per record.
 
 If retention, an unclean election or a recreated topic resets the position, the old
-offset, the new offset and the cause are printed to standard error.`,
+offset, the new offset and the cause are printed to standard error.
+
+With --group, the position after the printed records is committed every second and at
+the end, also in partitions from which nothing was printed. The command outlasts broker
+restarts and rebalances. It names a partition that has no leader and reads the others;
+with --stop-at-end it then exits with status 1 if that partition is still unavailable.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
   stele consume jobs --share-group workers --count 10
@@ -97,15 +101,15 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	if err != nil {
 		return shared, err
 	}
-	shared.MaxPollRecords, shared.DisableAutoCommit, shared.Logger = 5000, true, slog.New(slog.DiscardHandler)
-	shared.ReuseRecords = true
+	shared.MaxPollRecords, shared.ReuseRecords = 5000, true
+	shared.AutoCommitInterval, shared.APITimeout = time.Second, time.Minute
 	switch at.Kind {
 	case admin.FromEarliest:
 		shared.Reset = consumer.ResetEarliest
 	case admin.FromLatest:
 		shared.Reset = consumer.ResetLatest
 	default:
-		shared.Reset = consumer.ResetNone // recoverFrom seeks to --from
+		shared.Reset = consumer.ResetNone // consumeLoop.recoverFrom seeks to --from
 	}
 	switch o.isolation {
 	case "read_committed":
@@ -123,9 +127,6 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	}
 	return shared, nil
 }
-
-// pollTimeout bounds each poll, so that the stop condition is rechecked.
-const pollTimeout = 200 * time.Millisecond
 
 func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	if e.output == "json" {
@@ -151,135 +152,33 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	if o.count < 0 {
 		return usagef("--count %d: expected a number of records, or 0 for no limit", o.count)
 	}
-	// Resolve the end offsets once, so that --stop-at-end terminates even if producers are faster.
-	ctx, progress := cmd.Context(), newProgress(o.stopAtEnd)
-	if err := e.resolveOffsets(ctx, cmd, &o, progress); err != nil {
+	ctx := cmd.Context()
+	notes := &lockedWriter{w: e.err}
+	partitions, err := e.findPartitions(cmd, &o, notes)
+	if err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
-	settings.OnAssigned = progress.assigned
-	settings.OnReset = func(ev consumer.ResetEvent) {
-		if ev.Cause != consumer.CauseSeek && ev.Cause != consumer.CauseNoCommit {
-			fmt.Fprintf(e.err, "note: %s\n", ev)
-		}
-	}
-	c, err := consumer.New(settings)
-	if err != nil {
+	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
+	err = loop.consume(ctx, settings, partitions)
+	switch {
+	case err == nil, errors.Is(err, errOutput):
 		return err
+	case consumer.IsFatal(err), errors.Is(err, errIncomplete):
+		return fmt.Errorf("%s: %w", consuming(o), err) // these explain themselves
 	}
-	defer func() { // leaves the group
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), admin.RequestTimeout)
-		defer cancel()
-		_ = c.Close(ctx)
-	}()
-	if o.group == "" {
-		if err := progress.begin(c); err != nil {
-			return err
-		}
-	}
-	ctx, cancel := d.CancelWhenUnreachable(ctx)
-	defer cancel()
-	r := &consumeLoop{
-		o: &o, c: c, notes: e.err, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10),
-	}
-	err = r.run(ctx)
-	switch {
-	case cmd.Context().Err() != nil:
-		return nil
-	case err != nil && !errors.Is(err, errOutput):
-		return d.Explain(admin.WrapError("consume "+strings.Join(o.topics, ", "), err))
-	}
-	return err
+	return d.Explain(admin.WrapError(consuming(o), err))
 }
 
-// consumeLoop polls, prints and commits records.
-type consumeLoop struct {
-	o        *consumeOptions
-	c        *consumer.Consumer
-	notes    io.Writer
-	progress *progress
-	print    func(io.Writer, *kgo.Record) error
-	out      *bufio.Writer
-	printed  int64
+// lockedWriter lets the consumer's goroutines and the command share standard error.
+type lockedWriter struct {
+	mu sync.Mutex
+	w  io.Writer
 }
 
-// errOutput marks a failure to print.
-var errOutput = errors.New("output")
-
-// run prints records until the count or the end offsets are reached, or ctx is done.
-func (r *consumeLoop) run(ctx context.Context) error {
-	for !r.progress.done(ctx, r.c) {
-		slice, done := context.WithTimeout(ctx, pollTimeout)
-		fetch, err := r.c.Poll(slice)
-		expired := slice.Err() != nil
-		done()
-		switch {
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case err != nil && expired:
-			continue
-		case err != nil:
-			if err := r.recoverFrom(ctx, err); err != nil {
-				return err
-			}
-			continue
-		}
-		passed := map[consumer.TopicPartition]consumer.Position{}
-		var shown kgo.Record
-		for record := range fetch.Records() {
-			if !r.progress.wants(record) {
-				continue
-			}
-			show(&shown, record)
-			if err := r.print(r.out, &shown); err != nil {
-				return fmt.Errorf("%w: %w", errOutput, err)
-			}
-			passed[record.TopicPartition()] = record.Next()
-			if r.printed++; r.o.count > 0 && r.printed >= r.o.count {
-				break
-			}
-		}
-		if err := r.out.Flush(); err != nil {
-			return fmt.Errorf("%w: %w", errOutput, err)
-		}
-		if err := r.commit(ctx, passed); err != nil {
-			return err
-		}
-		if r.o.count > 0 && r.printed >= r.o.count {
-			return nil
-		}
-	}
-	return nil
-}
-
-// recoverFrom handles a recoverable poll error, seeking if necessary. It returns any other error.
-func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
-	var none *consumer.NoOffsetError
-	var out *consumer.OffsetOutOfRangeError
-	switch {
-	case errors.As(err, &none):
-		at, failure := r.o.startPosition(time.Now())
-		if failure != nil {
-			return failure
-		}
-		if at.Kind == admin.FromOffset {
-			return r.c.Seek(none.TopicPartition, consumer.Position{Offset: at.Value})
-		}
-		found, err := r.c.OffsetsForTimes(ctx,
-			map[consumer.TopicPartition]time.Time{none.TopicPartition: time.UnixMilli(at.Value)})
-		if err != nil {
-			return err
-		}
-		if first, ok := found[none.TopicPartition]; ok {
-			return r.c.Seek(none.TopicPartition, first.Position)
-		}
-		return r.c.SeekToEnd(none.TopicPartition)
-	case errors.As(err, &out):
-		return r.c.SeekToNearest(out.TopicPartition)
-	case errors.Is(err, consumer.ErrUnavailable):
-		fmt.Fprintf(r.notes, "note: %v\n", err)
-		return nil
-	}
-	return err
+func (l *lockedWriter) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.w.Write(p)
 }
 
 // show converts r into k for printing, reusing k's header slice.
@@ -307,86 +206,65 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	return err
 }
 
-// commit commits the positions of printed records. Records that were only fetched are not committed.
-func (r *consumeLoop) commit(ctx context.Context, positions map[consumer.TopicPartition]consumer.Position) error {
-	if r.o.group == "" || len(positions) == 0 {
-		return nil
-	}
-	// Commit even after an interrupt.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), admin.RequestTimeout)
-	defer cancel()
-	err := r.c.CommitPositions(ctx, positions)
-	if errors.Is(err, consumer.ErrStalePosition) {
-		fmt.Fprintf(r.notes, "note: %v\n", err)
-		return nil
-	}
-	return err
-}
-
-// resolveOffsets records the start and end offset of each partition in progress.
-func (e *env) resolveOffsets(ctx context.Context, cmd *cobra.Command, o *consumeOptions, progress *progress) error {
-	return e.withAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-		listEnds := adm.ListEndOffsets
-		if o.isolation == "read_committed" {
-			listEnds = adm.ListCommittedOffsets
+// findPartitions returns the partitions to read, and notes those without a leader. It fails at once for a wrong address,
+// topic or partition, which the consumer would retry in case they appear later.
+func (e *env) findPartitions(
+	cmd *cobra.Command, o *consumeOptions, notes io.Writer,
+) (partitions []consumer.TopicPartition, err error) {
+	err = e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+		cluster, err := kadm.NewClient(client).Metadata(ctx, o.topics...)
+		if err == nil {
+			err = reachAnyBroker(ctx, client, cluster.Brokers.NodeIDs())
 		}
-		what := "look up the offsets of " + strings.Join(o.topics, ", ")
-		starts, err := admin.ListOffsets(ctx, adm.ListStartOffsets, o.topics...)
 		if err != nil {
-			return admin.WrapError(what, err)
+			return admin.WrapError(consuming(*o), err)
 		}
-		ends, err := admin.ListOffsets(ctx, listEnds, o.topics...)
-		if err != nil {
-			return admin.WrapError(what, err)
-		}
-		at, err := o.startPosition(time.Now())
-		if err != nil {
-			return err
-		}
-		from := starts
-		switch at.Kind {
-		case admin.FromLatest:
-			from = ends
-		case admin.FromTime:
-			if from, err = adm.ListOffsetsAfterMilli(ctx, at.Value, o.topics...); err != nil {
-				return admin.WrapError(what, err)
+		for _, topic := range cluster.Topics.Sorted() {
+			if topic.Err != nil {
+				return admin.WrapError("consume "+topic.Topic, topic.Err)
 			}
-		}
-		seen := map[int32]bool{}
-		var problem error
-		beyond := at.Kind == admin.FromOffset
-		furthest := int64(0)
-		ends.Each(func(end kadm.ListedOffset) {
-			start, _ := starts.Lookup(end.Topic, end.Partition)
-			begin, _ := from.Lookup(end.Topic, end.Partition)
-			if end.Partition >= 0 && len(o.partitions) > 0 && !slices.Contains(o.partitions, end.Partition) {
-				return
-			}
-			for _, err := range []error{end.Err, start.Err, begin.Err} {
-				if err != nil {
-					problem = admin.WrapError("look up the offsets of topic "+end.Topic, err)
-					return
+			for _, p := range topic.Partitions.Sorted() {
+				if len(o.partitions) > 0 && !slices.Contains(o.partitions, p.Partition) {
+					continue
+				}
+				tp := consumer.TopicPartition{Topic: topic.Topic, Partition: p.Partition}
+				partitions = append(partitions, tp)
+				if p.Leader < 0 {
+					fmt.Fprintf(notes, "note: %s has no leader; it is read when it has one again\n", tp)
 				}
 			}
-			seen[end.Partition] = true
-			first := begin.Offset
-			if at.Kind == admin.FromOffset {
-				first = at.Value
-			}
-			beyond, furthest = beyond && first > end.Offset, max(furthest, end.Offset)
-			progress.bounds(kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}, max(first, start.Offset),
-				end.Offset)
-		})
-		for _, partition := range o.partitions {
-			if problem == nil && !seen[partition] {
-				problem = fmt.Errorf("consume %s: there is no partition %d; `stele topic describe` lists them",
-					strings.Join(o.topics, ", "), partition)
-			}
 		}
-		if problem == nil && beyond && o.group == "" {
-			fmt.Fprintf(e.err, "note: --from %d is beyond the end: the next offset to be written is %d\n", at.Value,
-				furthest)
-		}
-		return problem
+		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
+	for _, number := range o.partitions {
+		if !slices.ContainsFunc(partitions, func(tp consumer.TopicPartition) bool { return tp.Partition == number }) {
+			return nil, fmt.Errorf("%s: there is no partition %d; `stele topic describe` lists them", consuming(*o), number)
+		}
+	}
+	return partitions, nil
+}
+
+// reachAnyBroker fails if no broker responds at its advertised address, which means that the addresses are wrong. Some
+// brokers that do not respond are just an outage.
+func reachAnyBroker(ctx context.Context, client *kgo.Client, brokers []int32) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	defer cancel()
+	results := make(chan error, len(brokers))
+	for _, id := range brokers {
+		requests.Go(func() {
+			_, err := client.Broker(int(id)).Request(ctx, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}})
+			results <- err
+		})
+	}
+	for range brokers {
+		if err = <-results; err == nil {
+			break
+		}
+	}
+	return err
 }

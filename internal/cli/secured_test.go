@@ -18,7 +18,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/consumer"
@@ -314,13 +313,13 @@ func TestQuotasApplyToTheAuthenticatedUser(t *testing.T) {
 
 // countingMechanism counts authentications.
 type countingMechanism struct {
-	sasl.Mechanism
+	consumer.SASLMechanism
 	count *atomic.Int32
 }
 
-func (m countingMechanism) Authenticate(ctx context.Context, addr string) (sasl.Session, []byte, error) {
+func (m countingMechanism) Authenticate(ctx context.Context, addr string) (consumer.SASLSession, []byte, error) {
 	m.count.Add(1)
-	return m.Mechanism.Authenticate(ctx, addr)
+	return m.SASLMechanism.Authenticate(ctx, addr)
 }
 
 func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
@@ -330,7 +329,7 @@ func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
 		"partition.assignment.strategy=org.apache.kafka.clients.consumer.CooperativeStickyAssignor")
 	var logins, dials atomic.Int32
 	c := s.consumer(file, func(o *consumer.Options) {
-		o.SASL = []sasl.Mechanism{countingMechanism{o.SASL[0], &logins}}
+		o.SASL = []consumer.SASLMechanism{countingMechanism{o.SASL[0], &logins}}
 		o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			dials.Add(1)
 			return (&net.Dialer{}).DialContext(ctx, network, addr)
@@ -348,7 +347,7 @@ func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
 	})); !errors.Is(err, kerr.TopicAuthorizationFailed) {
 		t.Errorf("a forbidden topic: %v", err)
 	}
-	for _, protocol := range []consumer.Protocol{consumer.Classic, consumer.ConsumerProtocol} {
+	for _, protocol := range []consumer.Protocol{consumer.ClassicProtocol, consumer.ConsumerProtocol} {
 		if _, err := s.poll(s.consumer(file, func(o *consumer.Options) {
 			o.GroupID, o.Protocol, o.Assignors = "secret", protocol, nil
 		})); !errors.Is(err, kerr.GroupAuthorizationFailed) {

@@ -20,7 +20,7 @@ var firstPartition = stele.TopicPartition{Topic: "t"}
 
 // inBothProtocols runs a test with the options of a group member that reads topic t from the start.
 func inBothProtocols(t *testing.T, test func(*fixture, stele.Options)) {
-	for _, protocol := range []stele.Protocol{stele.Classic, stele.ConsumerProtocol} {
+	for _, protocol := range []stele.Protocol{stele.ClassicProtocol, stele.ConsumerProtocol} {
 		o := stele.Options{GroupID: "g", Topics: []string{"t"}, Reset: stele.ResetEarliest, Protocol: protocol}
 		t.Run(string(protocol), func(t *testing.T) { withFixture(t, 1, func(f *fixture) { test(f, o) }) })
 	}

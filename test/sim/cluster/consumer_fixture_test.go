@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -16,7 +17,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	stele "github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // fixture is a three-node cluster in virtual time for tests of the consumer package. Node 1 is the controller; nodes 2
@@ -28,6 +31,9 @@ type fixture struct {
 	topics map[string][]*modelLog
 	// records holds every record written, indexed by the ID in its value.
 	records []*modelRecord
+	// compacted names the topics that are created with compaction, and whose records have keys.
+	compacted    map[string]bool
+	transactions int64 // so far; each has a producer ID of its own
 }
 
 // modelLog is the expected content of a partition. A recreated topic gets new ones.
@@ -41,6 +47,25 @@ type modelRecord struct {
 	log    *modelLog
 	offset int64
 	parent *modelRecord // the preceding record in the log when this one was appended
+
+	key        string
+	marker     bool      // it ends a transaction
+	aborted    bool      // it belongs to a transaction that is, or will be, aborted
+	superseded time.Time // when a later record with its key was written, after which compaction may remove it
+}
+
+// append adds n records at offset base, which shows whether the log was truncated. A gap before base holds the
+// duplicates of a retried marker.
+func (l *modelLog) append(base int64, n int) []*modelRecord {
+	l.records = l.records[:min(base, int64(len(l.records)))]
+	for offset := int64(len(l.records)); offset < base+int64(n); offset++ {
+		r := &modelRecord{log: l, offset: offset, marker: offset < base}
+		if offset > 0 {
+			r.parent = l.records[offset-1]
+		}
+		l.records = append(l.records, r)
+	}
+	return l.records[base:]
 }
 
 func withFixture(t *testing.T, seed uint64, test func(*fixture)) {
@@ -49,6 +74,8 @@ func withFixture(t *testing.T, seed uint64, test func(*fixture)) {
 		w.controllers, w.hosts = 1, w.hosts[:3]
 		w.settings = []string{
 			"min.insync.replicas=1", "unclean.leader.election.enable=true", "auto.leader.rebalance.enable=false",
+			"log.cleaner.enable=true", "log.cleaner.backoff.ms=2000", "transaction.partition.verification.enable=false",
+			"offsets.retention.minutes=1", "offsets.retention.check.interval.ms=5000",
 		}
 		f := &fixture{t: t, w: w, client: w.newClient("fixture", 1), topics: map[string][]*modelLog{}}
 		t.Cleanup(func() {
@@ -176,6 +203,12 @@ func replicasFor(partition int) []int32 {
 
 func (f *fixture) create(topic string, partitions int) {
 	t := kmsg.CreateTopicsRequestTopic{Topic: topic, NumPartitions: -1, ReplicationFactor: -1}
+	if f.compacted[topic] {
+		t.Configs = []kmsg.CreateTopicsRequestTopicConfig{
+			{Name: "cleanup.policy", Value: new("compact,delete")}, // DeleteRecords needs delete
+			{Name: "segment.ms", Value: new("1000")}, {Name: "min.cleanable.dirty.ratio", Value: new("0")},
+		}
+	}
 	for p := range partitions {
 		t.ReplicaAssignment = append(t.ReplicaAssignment,
 			kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(p), Replicas: replicasFor(p)})
@@ -219,13 +252,33 @@ func (f *fixture) addPartition(topic string) {
 	})
 }
 
-// write appends one batch of n records. The base offset in the response shows whether the log was truncated.
+// write appends one batch of n records.
 func (f *fixture) write(topic string, partition, n int) {
-	var ids []uint64
-	for i := range n {
-		ids = append(ids, uint64(len(f.records)+i))
+	f.writeBatch(topic, partition, n, record.BuilderOptions{}, false)
+}
+
+// keyOf returns the key of a record in a compacted topic. Half of the keys are unique, so those records must be delivered.
+func keyOf(id int) string {
+	if id%2 == 0 {
+		return fmt.Sprint("shared", id%3)
 	}
-	batch := buildBatch(ids, -1, -1, -1, time.Now().UnixMilli())
+	return fmt.Sprint("unique", id)
+}
+
+// writeBatch is write with a producer. aborted tells the model how the producer's transaction will end.
+func (f *fixture) writeBatch(topic string, partition, n int, options record.BuilderOptions, aborted bool) {
+	builder, keys := record.NewBuilder(options), make([]string, n)
+	for i := range n {
+		id := len(f.records) + i
+		var key []byte
+		if f.compacted[topic] {
+			keys[i] = keyOf(id)
+			key = []byte(keys[i])
+		}
+		value := append(binary.BigEndian.AppendUint64(nil, uint64(id)), "........"...)
+		f.must(builder.Append(time.Now().UnixMilli(), key, value, nil))
+	}
+	batch, began := builder.Bytes(), time.Now()
 	var base int64
 	f.retry(fmt.Sprintf("write %d records to %s-%d", n, topic, partition), func() error {
 		t, err := f.describe(topic, 1)
@@ -236,7 +289,12 @@ func (f *fixture) write(topic string, partition, n int) {
 			Topic: topic, TopicID: t.TopicID,
 			Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: int32(partition), Records: batch}},
 		}}}
-		resp, err := request[*kmsg.ProduceResponse](f, t.Partitions[partition].Leader, req)
+		sent := kmsg.Request(req)
+		if options.Transactional {
+			req.TransactionID = new("model")
+			sent = testutil.AtMost(req, 11) // later versions would involve the transaction coordinator
+		}
+		resp, err := request[*kmsg.ProduceResponse](f, t.Partitions[partition].Leader, sent)
 		if err != nil {
 			return err
 		}
@@ -244,14 +302,42 @@ func (f *fixture) write(topic string, partition, n int) {
 		return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
 	})
 	l := f.topics[topic][partition]
-	l.records = l.records[:base]
-	for offset := base; offset < base+int64(n); offset++ {
-		r := &modelRecord{log: l, offset: offset}
-		if offset > 0 {
-			r.parent = l.records[offset-1]
+	for i, r := range l.append(base, n) {
+		r.key, r.aborted = keys[i], aborted
+		f.records = append(f.records, r)
+		for _, older := range l.records[:r.offset] {
+			if r.key != "" && older.key == r.key && !aborted && older.superseded.IsZero() {
+				older.superseded = began
+			}
 		}
-		l.records, f.records = append(l.records, r), append(f.records, r)
 	}
+}
+
+// transact writes a transaction with another producer's records inside it, and leaves it open for a while. It writes
+// the marker itself, so that no election can come between the records and their marker.
+func (f *fixture) transact(topic string, partition, n int, open time.Duration, commit bool) {
+	f.transactions++
+	producer := &record.Producer{ID: 1_000_000 + f.transactions}
+	f.writeBatch(topic, partition, n, record.BuilderOptions{Producer: producer, Transactional: true}, !commit)
+	f.write(topic, partition, 1)
+	time.Sleep(open)
+	req := &kmsg.WriteTxnMarkersRequest{Markers: []kmsg.WriteTxnMarkersRequestMarker{{
+		ProducerID: producer.ID, Committed: commit,
+		Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: topic, Partitions: []int32{int32(partition)}}},
+	}}}
+	f.retry(fmt.Sprintf("end a transaction in %s-%d, commit=%t", topic, partition, commit), func() error {
+		t, err := f.describe(topic, 1)
+		if err != nil {
+			return err
+		}
+		resp, err := request[*kmsg.WriteTxnMarkersResponse](f, t.Partitions[partition].Leader, req)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.Markers[0].Topics[0].Partitions[0].ErrorCode)
+	})
+	l := f.topics[topic][partition]
+	l.append(int64(len(l.records)), 1)[0].marker = true
 }
 
 func (f *fixture) deleteRecords(topic string, partition int, before int64) {

@@ -16,10 +16,15 @@ import (
 )
 
 // TestConsumerModel runs a group of real consumers with different subscriptions against real nodes. The members inject
-// cluster events between the records of a Poll.
+// cluster events between the records of a Poll. Some records are transactional, topic b is compacted, and committed
+// offsets expire after a minute. Every third seed has one consumer with a manual assignment instead of the group, which
+// is restarted after idle periods longer than that.
 //
 // Safety: each delivered record is the successor of the one that the group received before it, unless a reset event, a
-// lost partition or a commit error announced otherwise. Liveness: after each round, all readable records of subscribed
+// lost partition or a commit error announced otherwise. Only markers, aborted records and superseded keys may lie in
+// between, and read_committed delivers no aborted record. An offset that a consumer has kept committing does not expire.
+//
+// Liveness: after each round, all readable records of subscribed
 // topics are delivered within deliveryBound. SEED is the first seed and SEEDS their number. A seed fixes the
 // configuration and the random choices, but not goroutine scheduling.
 func TestConsumerModel(t *testing.T) {
@@ -40,6 +45,7 @@ var modelTopics = []string{"a", "b", "c"}
 type consumerModel struct {
 	*fixture
 	options stele.Options
+	manual  bool // one consumer at a time, with Assign
 	wg      sync.WaitGroup
 
 	// permit guards the fixture and the fields below. It is a channel because waiting for a mutex stops virtual time.
@@ -72,6 +78,7 @@ type modelMember struct {
 	name   string
 	topics []string
 	cancel context.CancelFunc
+	closed chan struct{}
 	rng    *rand.Rand
 	// owned and revoked hold the current and the previous ownership of each partition.
 	owned, revoked map[stele.TopicPartition]*ownership
@@ -81,11 +88,13 @@ func runConsumerModel(f *fixture) {
 	m := &consumerModel{fixture: f, rng: rand.New(rand.NewPCG(f.w.seed, 0xfa17)), permit: make(chan struct{}, 1)}
 	m.options = stele.Options{
 		GroupID: "g", MaxPollInterval: maxPollInterval, FetchMaxWait: 2 * time.Second,
-		Protocol: []stele.Protocol{stele.Classic, stele.ConsumerProtocol}[f.w.seed%2],
+		Protocol: []stele.Protocol{stele.ClassicProtocol, stele.ConsumerProtocol}[f.w.seed%2],
 		Assignors: []stele.Assignor{pick(m.rng,
 			stele.RangeAssignor, stele.RoundRobinAssignor, stele.StickyAssignor, stele.CooperativeStickyAssignor)},
 		MetadataMaxAge: pick(m.rng, 0, 15*time.Second),
+		Isolation:      pick(m.rng, stele.ReadCommitted, stele.ReadCommitted, stele.ReadUncommitted),
 	}
+	m.manual, f.compacted = f.w.seed%3 == 0, map[string]bool{"b": true}
 	f.w.lines.logf("options: %+v", m.options)
 	defer m.checkSafety()
 	defer m.wg.Wait()
@@ -99,11 +108,31 @@ func runConsumerModel(f *fixture) {
 		f.create("a", 2)
 		f.create("b", 3)
 		m.join()
+		if !m.manual {
+			m.join()
+		}
+	})
+	for round := range 6 {
+		m.round()
+		if round == 2 {
+			m.idle()
+		}
+	}
+}
+
+// idle writes nothing for longer than offsets are retained, and then restarts the consumer with a manual assignment.
+func (m *consumerModel) idle() {
+	time.Sleep(80 * time.Second)
+	if !m.manual {
+		return
+	}
+	m.exclusively(func() {
+		m.members[0].cancel()
+		<-m.members[0].closed
+		m.members = nil
+		m.writeAll()
 		m.join()
 	})
-	for range 6 {
-		m.round()
-	}
 }
 
 func (m *consumerModel) exclusively(do func()) {
@@ -136,7 +165,11 @@ func (m *consumerModel) round() {
 func (m *consumerModel) writeAll() {
 	for _, topic := range modelTopics {
 		for p := range m.topics[topic] {
-			m.write(topic, p, 1+m.rng.IntN(8))
+			if n := 1 + m.rng.IntN(8); m.rng.IntN(4) == 0 {
+				m.transact(topic, p, n, pick(m.rng, 0, 0, 300*time.Millisecond), m.rng.IntN(2) == 0)
+			} else {
+				m.write(topic, p, n)
+			}
 		}
 	}
 }
@@ -158,6 +191,8 @@ func (m *consumerModel) clusterEvent() {
 		time.Sleep(pick(m.rng, 0, 0, 7*time.Second))
 		m.create(topic, 1+m.rng.IntN(3))
 		m.writeAll()
+	case m.manual: // its partitions are fixed, and it has no group
+		m.w.net.Reset(clientHost, 1+m.rng.IntN(3))
 	case n == 7 && m.options.MetadataMaxAge != 0: // only the periodic refresh finds added partitions
 		m.addPartition(topic)
 	case n == 8 && len(m.members) < 4:
@@ -210,7 +245,7 @@ func (m *consumerModel) join() {
 	m.joined++
 	ctx, cancel := context.WithCancel(context.Background())
 	member := &modelMember{
-		name: fmt.Sprint("m", m.joined), topics: m.randomTopics(), cancel: cancel,
+		name: fmt.Sprint("m", m.joined), topics: m.randomTopics(), cancel: cancel, closed: make(chan struct{}),
 		rng:   rand.New(rand.NewPCG(m.w.seed, uint64(m.joined))),
 		owned: map[stele.TopicPartition]*ownership{}, revoked: map[stele.TopicPartition]*ownership{},
 	}
@@ -238,12 +273,31 @@ func (m *consumerModel) join() {
 	o.OnRevoked = callback("revoked", release)
 	o.OnLost = callback("lost", func(tp stele.TopicPartition) { member.owned[tp].uncommitted = true; release(tp) })
 	m.w.lines.logf("%s joins with %v, reset %v, CheckOnFetch %v", member.name, o.Topics, o.Reset, o.CheckOnFetch)
+	if m.manual {
+		o.Topics, member.topics = nil, modelTopics
+	}
 	member.Consumer = m.open(o)
+	if m.manual {
+		m.assignAll(member)
+	}
 	m.members = append(m.members, member)
 	m.wg.Go(func() { m.consume(ctx, member) })
 }
 
+// assignAll assigns every partition that a topic can have, whether or not it exists now.
+func (m *consumerModel) assignAll(member *modelMember) {
+	var all []stele.TopicPartition
+	for _, topic := range modelTopics {
+		for p := range int32(3) {
+			tp := stele.TopicPartition{Topic: topic, Partition: p}
+			all, member.owned[tp] = append(all, tp), &ownership{}
+		}
+	}
+	m.must(member.Assign(all...))
+}
+
 func (m *consumerModel) consume(ctx context.Context, member *modelMember) {
+	defer close(member.closed)
 	for ctx.Err() == nil && !m.t.Failed() {
 		limited, cancel := context.WithTimeout(ctx, pick(member.rng, time.Microsecond, time.Second, time.Hour))
 		fetch, err := member.Poll(limited)
@@ -335,6 +389,32 @@ func (m *consumerModel) written(d delivery) *modelRecord {
 	return m.records[binary.BigEndian.Uint64(d.record.Value)]
 }
 
+// hidden reports whether a record must never be delivered.
+func (m *consumerModel) hidden(r *modelRecord) bool {
+	return r.marker || (r.aborted && m.options.Isolation == stele.ReadCommitted)
+}
+
+// skippable reports whether a consumer that passes a record at the given time need not deliver it.
+func (m *consumerModel) skippable(r *modelRecord, at time.Time) bool {
+	superseded := !r.superseded.IsZero() && !r.superseded.After(at)
+	abortedInCompactedTopic := r.aborted && r.key != ""
+	return m.hidden(r) || superseded || abortedInCompactedTopic
+}
+
+// predecessors returns the records that may have been delivered just before r: those back to the first that cannot be
+// skipped. lowest is the lowest position from which r may be the next record.
+func (m *consumerModel) predecessors(r *modelRecord, at time.Time) (candidates []*modelRecord, lowest int64) {
+	lowest = r.offset
+	for before := r.parent; before != nil; before = before.parent {
+		candidates = append(candidates, before)
+		if !m.skippable(before, at) {
+			break
+		}
+		lowest = before.offset
+	}
+	return candidates, lowest
+}
+
 // undelivered returns an error that names a readable record of a subscribed topic that no member has received.
 func (m *consumerModel) undelivered() error {
 	m.mu.Lock()
@@ -350,7 +430,7 @@ func (m *consumerModel) undelivered() error {
 				for _, r := range l.records[l.start:] {
 					// An AtMost event announces that the log may differ below the position.
 					excuses := func(ev stele.ResetEvent, to int64) bool { return ev.AtMost && to > r.offset }
-					if !delivered[r] && !m.announced(tp, l.created, excuses) {
+					if !delivered[r] && !m.skippable(r, time.Now()) && !m.announced(tp, l.created, excuses) {
 						return fmt.Errorf("offset %d of %v was not delivered", r.offset, tp)
 					}
 				}
@@ -372,10 +452,14 @@ func (m *consumerModel) announced(
 
 func (m *consumerModel) checkSafety() {
 	previous := map[*modelLog]delivery{}
+	compactedAway := 0
 	for _, d := range m.deliveries {
 		r, tp := m.written(d), d.record.TopicPartition()
 		if d.owner == nil || r.offset != d.record.Offset {
 			m.t.Fatalf("%v: offset %d delivered as %d to owner %v", tp, r.offset, d.record.Offset, d.owner)
+		}
+		if m.hidden(r) {
+			m.t.Fatalf("%v: offset %d of an aborted transaction was delivered with read_committed", tp, r.offset)
 		}
 		prev, ok := previous[r.log]
 		previous[r.log] = d
@@ -383,12 +467,20 @@ func (m *consumerModel) checkSafety() {
 		if ok {
 			since, next = prev.at, prev.record.Offset+1
 		}
+		candidates, lowest := m.predecessors(r, d.at)
+		leadsHere := func(position int64) bool { return lowest <= position && position <= r.offset }
 		switch {
-		case ok && r.parent == m.written(prev):
+		case ok && slices.Contains(candidates, m.written(prev)):
+			if r.parent != m.written(prev) && !m.hidden(r.parent) {
+				compactedAway++
+			}
 		case ok && prev.owner.uncommitted: // the group resumes at its last commit; undelivered finds any gap
-		case ok && r.offset == next && r.offset <= r.log.start: // DeleteRecords erased the evidence of a truncation
+		case ok && leadsHere(next) && next <= r.log.start: // DeleteRecords erased the evidence of a truncation
 		case m.announced(tp, since, func(ev stele.ResetEvent, to int64) bool {
-			return to == r.offset && !ev.Time.After(d.at)
+			// The offsets of a group expire while no member subscribes to their topic. Those of a manual assignment
+			// are committed until the consumer closes, so reporting their loss does not excuse it.
+			offsetExpired := m.manual && ok && ev.Cause == stele.CauseNoCommit
+			return leadsHere(to) && !ev.Time.After(d.at) && !offsetExpired
 		}):
 		default:
 			m.t.Fatalf("%v at %.4f: offset %d is not the successor of the record delivered before (next offset %d)",
@@ -399,5 +491,6 @@ func (m *consumerModel) checkSafety() {
 	for _, ev := range m.resets {
 		causes[ev.Cause]++
 	}
-	m.t.Logf("%d records, %d events inside a Poll, resets %v", len(m.deliveries), m.midPoll, causes)
+	m.t.Logf("%d records, %d transactions, %d gaps from compaction, %d events inside a Poll, resets %v",
+		len(m.deliveries), m.transactions, compactedAway, m.midPoll, causes)
 }

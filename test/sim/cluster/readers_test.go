@@ -78,7 +78,7 @@ func (r *readers) runMember(ctx context.Context, c *client, slot int) {
 		},
 	}
 	if c.rng.IntN(100) < w.classicMembers {
-		o.Protocol, o.SessionTimeout = stele.Classic, 10*time.Second
+		o.Protocol, o.SessionTimeout = stele.ClassicProtocol, 10*time.Second
 		o.Assignors = []stele.Assignor{pick(c.rng, stele.RangeAssignor, stele.CooperativeStickyAssignor)}
 		o.Assignors = slices.Compact(append(o.Assignors, stele.RangeAssignor))
 	}

@@ -1,0 +1,228 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/admin"
+)
+
+// pollTimeout bounds each poll, so that the stop condition is rechecked.
+const pollTimeout = 100 * time.Millisecond
+
+// errOutput marks a failure to print.
+var errOutput = errors.New("output")
+
+// consumeLoop prints the records of a consumer. Retries, offset resets, rebalances and commits are those of package
+// consumer. The loop only keeps each position just after the last printed record, since that is what gets committed.
+type consumeLoop struct {
+	o     *consumeOptions
+	notes io.Writer // safe for concurrent use
+	print func(io.Writer, *kgo.Record) error
+	out   *bufio.Writer
+
+	c        *consumer.Consumer
+	start    admin.Position // --from
+	progress *progress
+	printed  int64
+	lookups  sync.WaitGroup // offset lookups, which must not hold up the partitions that have a leader
+}
+
+// consume prints the records of the partitions, or of those that the group assigns. An interrupt is no error.
+func (r *consumeLoop) consume(
+	ctx context.Context, settings consumer.Options, partitions []consumer.TopicPartition,
+) (err error) {
+	if r.start, err = r.o.startPosition(time.Now()); err != nil {
+		return err
+	}
+	r.progress = newProgress(r.o.stopAtEnd)
+	settings.OnAssigned, settings.OnRevoked, settings.OnLost = r.progress.gain, r.progress.lose, r.progress.lose
+	settings.OnReset = func(ev consumer.ResetEvent) {
+		if ev.Cause != consumer.CauseSeek && ev.Cause != consumer.CauseNoCommit {
+			fmt.Fprintf(r.notes, "note: %s\n", ev)
+		}
+	}
+	settings.Logger = slog.New(slog.NewTextHandler(r.notes, &slog.HandlerOptions{Level: slog.LevelError}))
+	if r.c, err = consumer.New(settings); err != nil {
+		return err
+	}
+	err = ignoreInterrupt(ctx, r.run(ctx, partitions))
+	if err == nil && r.o.group != "" && ctx.Err() == nil {
+		// This waits longer for an unavailable coordinator than Close, which commits again and reports any failure.
+		_ = r.c.Commit(ctx)
+	}
+	if closing := r.c.Close(context.WithoutCancel(ctx)); closing != nil && err == nil {
+		return fmt.Errorf("the group will receive some printed records again: %w", closing)
+	}
+	return err
+}
+
+// run prints records until the count or the end offsets are reached, or ctx is done.
+func (r *consumeLoop) run(ctx context.Context, partitions []consumer.TopicPartition) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer r.lookups.Wait()
+	defer cancel()
+	if err := r.findEnds(ctx, partitions); err != nil {
+		return err
+	}
+	if r.o.group == "" {
+		if err := r.c.Assign(partitions...); err != nil {
+			return err
+		}
+		r.progress.gain(ctx, partitions)
+	}
+	for !r.countReached() {
+		if done, err := r.progress.done(r.c); done {
+			return err
+		}
+		slice, release := context.WithTimeout(ctx, pollTimeout)
+		fetch, err := r.c.Poll(slice)
+		idle := err != nil && err == slice.Err()
+		release()
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case idle:
+			continue
+		case err != nil:
+			err = r.recoverFrom(ctx, err)
+		default:
+			err = r.printFetch(fetch)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *consumeLoop) countReached() bool { return r.o.count > 0 && r.printed >= r.o.count }
+
+// findEnds looks up the end offsets if the flags depend on them. It does so once, so that --stop-at-end terminates even
+// if producers are faster. The lookup continues in the background for partitions that are unavailable.
+func (r *consumeLoop) findEnds(ctx context.Context, partitions []consumer.TopicPartition) error {
+	fromOffset := r.start.Kind == admin.FromOffset
+	if !r.o.stopAtEnd && !fromOffset {
+		return nil
+	}
+	missing, err := r.progress.lookUpEnds(ctx, r.c, partitions)
+	if admin.IsDenied(err) || errors.As(err, new(*consumer.AuthenticationError)) {
+		return err
+	}
+	if len(missing) > 0 {
+		r.lookups.Go(func() { r.progress.awaitEnds(ctx, r.c, missing) })
+	} else if furthest := r.progress.furthestEnd(); fromOffset && r.start.Value > furthest && r.o.group == "" {
+		fmt.Fprintf(r.notes, "note: --from %d is beyond the end: the next offset to be written is %d\n", r.start.Value,
+			furthest)
+	}
+	return nil
+}
+
+// printFetch prints the records of one poll. Taking a record advances the position, so it moves the position back to
+// any record that it takes but does not print.
+func (r *consumeLoop) printFetch(fetch *consumer.Fetch) (err error) {
+	firstOffsets := map[consumer.TopicPartition]int64{}
+	var shown kgo.Record
+	for record := range fetch.Records() {
+		tp := record.TopicPartition()
+		if _, seen := firstOffsets[tp]; !seen {
+			firstOffsets[tp] = record.Offset
+		}
+		if !r.progress.wants(record) {
+			r.c.Pause(tp)
+			r.seek(tp, consumer.Position{Offset: record.Offset})
+			continue
+		}
+		show(&shown, record)
+		err = r.print(r.out, &shown)
+		r.printed++
+		if err != nil || r.countReached() {
+			break
+		}
+	}
+	if err == nil {
+		err = r.out.Flush()
+	}
+	if err != nil {
+		for tp, offset := range firstOffsets { // it is unknown how much of the buffered output was written
+			r.seek(tp, consumer.Position{Offset: offset})
+		}
+		return fmt.Errorf("%w: %w", errOutput, err)
+	}
+	return nil
+}
+
+// seek moves a position. That fails only if the group has just taken the partition away, which makes it unnecessary.
+func (r *consumeLoop) seek(tp consumer.TopicPartition, to consumer.Position) { _ = r.c.Seek(tp, to) }
+
+// recoverFrom handles an error of Poll after which the command continues. It returns any other error.
+func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
+	if none, ok := errors.AsType[*consumer.NoOffsetError](err); ok {
+		r.seekToStart(ctx, none.TopicPartition)
+		return nil
+	}
+	if out, ok := errors.AsType[*consumer.OffsetOutOfRangeError](err); ok {
+		_ = r.c.SeekToNearest(out.TopicPartition) // fails like seek
+		return nil
+	}
+	// A commit can fail in a rebalance. The partitions' next owner then receives some records again.
+	if errors.Is(err, consumer.ErrUnavailable) || errors.As(err, new(*consumer.CommitError)) {
+		fmt.Fprintf(r.notes, "note: %v\n", err)
+		return nil
+	}
+	return err
+}
+
+// seekToStart moves a partition that has no committed offset to the offset or the time in --from.
+func (r *consumeLoop) seekToStart(ctx context.Context, tp consumer.TopicPartition) {
+	if r.start.Kind == admin.FromOffset {
+		offset := r.start.Value
+		if end, known := r.progress.end(tp); known {
+			offset = min(offset, end)
+		}
+		r.seek(tp, consumer.Position{Offset: offset})
+		return
+	}
+	r.c.Pause(tp) // otherwise Poll repeats the error during the lookup
+	r.lookups.Go(func() {
+		defer r.c.Resume(tp)
+		// The end is looked up first, so that no record that arrives meanwhile is skipped.
+		ends, err := r.c.EndOffsets(ctx, tp)
+		var found map[consumer.TopicPartition]consumer.TimedPosition
+		if err == nil {
+			found, err = r.c.OffsetsForTimes(ctx, map[consumer.TopicPartition]time.Time{tp: time.UnixMilli(r.start.Value)})
+		}
+		if err != nil {
+			r.lookupFailed(ctx, err)
+			return
+		}
+		to := ends[tp]
+		if first, ok := found[tp]; ok {
+			to = first.Position
+		}
+		// After a rebalance, the partition may have come back with another member's commit.
+		if _, err := currentPosition(r.c, tp); errors.As(err, new(*consumer.NoOffsetError)) {
+			r.seek(tp, to)
+		}
+	})
+}
+
+// lookupFailed reports a failed lookup, and delays the next one, which the next Poll causes.
+func (r *consumeLoop) lookupFailed(ctx context.Context, err error) {
+	if ctx.Err() == nil {
+		fmt.Fprintf(r.notes, "note: %v; retrying\n", err)
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(endLookupTimeout):
+	}
+}
