@@ -148,8 +148,8 @@ func TestConsumerPackage(t *testing.T) {
 	n := newTarget(t)
 	t.Run("groups", func(t *testing.T) {
 		for _, o := range []consumer.Options{
-			{Protocol: consumer.Classic},
-			{Protocol: consumer.Classic, Assignors: []consumer.Assignor{consumer.CooperativeStickyAssignor}},
+			{Protocol: consumer.ClassicProtocol},
+			{Protocol: consumer.ClassicProtocol, Assignors: []consumer.Assignor{consumer.CooperativeStickyAssignor}},
 			{Protocol: consumer.ConsumerProtocol},
 			{Protocol: consumer.ConsumerProtocol, RemoteAssignor: "range"},
 		} {
