@@ -122,7 +122,8 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 			"replication-offset-checkpoint": {
 				"deleted 0 10", "falling 0 3", "many 0 16", "one 0 2", "producer 0 10",
 			},
-			"log-start-offset-checkpoint": {"deleted 0 4"},
+			// Unlike Kafka, a clean stop also saves the offsets that the first segments imply, to notice a missing one.
+			"log-start-offset-checkpoint": {"deleted 0 4", "falling 0 0", "many 0 0", "one 0 0", "producer 0 0"},
 		} {
 			text := string(n.read(t, filepath.Join(n.dir, file)))
 			lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
