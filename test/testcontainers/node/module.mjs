@@ -4,7 +4,9 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { KafkaContainer } from "@testcontainers/kafka";
 
 async function roundTrip(container, port, ...flags) {
-  const kafka = await container.start();
+  // Podman lists a port that an image exposes among the port bindings even if it is not published. The module would
+  // time out waiting for its host port.
+  const kafka = await container.withExposedPorts(9092).start();
   execFileSync("./round-trip.sh", [`${kafka.getHost()}:${kafka.getMappedPort(port)}`, ...flags], { stdio: "inherit" });
   await kafka.stop();
 }
