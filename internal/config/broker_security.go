@@ -27,6 +27,9 @@ var (
 	storeTypes = anyCase("JKS", "PKCS12", "PEM")
 )
 
+// convertStore is the remedy for the formats that only Java reads, such as JCEKS and BCFKS.
+const convertStore = "convert a store of another type with `keytool -importkeystore -deststoretype PKCS12`"
+
 // authenticationDefs are the settings that TLS and SASL share.
 var authenticationDefs = []Def{
 	{Name: "connection.authentication.timeout.ms", Type: Int, Default: new("30000"), Check: atLeast(1), Doc: "Stele only: time for a new connection to complete the TLS handshake and SASL authentication."},
@@ -54,7 +57,7 @@ var tlsDefs = []Def{
 	{Name: "ssl.keystore.key", Type: Password, Scope: PerBroker, Doc: "Private key in PEM form, instead of ssl.keystore.location."},
 	{Name: "ssl.keystore.location", Type: String, Scope: PerBroker, Doc: "File with the private key and certificate chain. It is reloaded when it changes. A PEM file NAME.crt may have its key in NAME.key."},
 	{Name: "ssl.keystore.password", Type: Password, Scope: PerBroker, Doc: "Password of a JKS or PKCS12 key store."},
-	{Name: "ssl.keystore.type", Type: String, Default: new("JKS"), Check: storeTypes, Scope: PerBroker, Doc: "Format of the key store file. As in Java, JKS and PKCS12 each read both formats."},
+	{Name: "ssl.keystore.type", Type: String, Default: new("JKS"), Check: storeTypes, Remedy: convertStore, Scope: PerBroker, Doc: "Format of the key store file. As in Java, JKS and PKCS12 each read both formats."},
 	{Name: "ssl.principal.mapping.rules", Type: String, Default: new("DEFAULT"), Doc: "Rules that map certificate subjects to user names."},
 	{Name: "ssl.protocol", Type: String, Default: new("TLSv1.3"), Scope: PerBroker, Support: Support{Tuning, "ssl.enabled.protocols selects the TLS versions"}, Doc: "Java TLS context."},
 	{Name: "ssl.provider", Type: String, Scope: PerBroker, Support: javaCrypto, Doc: "Java TLS provider."},
@@ -63,7 +66,7 @@ var tlsDefs = []Def{
 	{Name: "ssl.truststore.certificates", Type: Password, Scope: PerBroker, Doc: "Trusted certificates in PEM form, instead of ssl.truststore.location."},
 	{Name: "ssl.truststore.location", Type: String, Scope: PerBroker, Doc: "File with trusted certificates; without any, those of -Djavax.net.ssl.trustStore in KAFKA_OPTS, or else of the operating system. It is reloaded when it changes."},
 	{Name: "ssl.truststore.password", Type: Password, Scope: PerBroker, Doc: "Password of a JKS or PKCS12 trust store."},
-	{Name: "ssl.truststore.type", Type: String, Default: new("JKS"), Check: storeTypes, Scope: PerBroker, Doc: "Format of the trust store file. As in Java, JKS and PKCS12 each read both formats."},
+	{Name: "ssl.truststore.type", Type: String, Default: new("JKS"), Check: storeTypes, Remedy: convertStore, Scope: PerBroker, Doc: "Format of the trust store file. As in Java, JKS and PKCS12 each read both formats."},
 }
 
 // saslDefs are the SASL settings. Each may have a listener prefix, and after it a mechanism prefix.

@@ -84,3 +84,9 @@ func TestJVMOptionsAreReportedOrStopTheStart(t *testing.T) {
 		t.Error("expected an error for an option that affects security")
 	}
 }
+
+func TestUnusedMechanismBetweenBrokersDoesNotStopTheStart(t *testing.T) {
+	if _, _, err := Parse(Sources{File: "sasl.mechanism.inter.broker.protocol=PLAINTEXT"}); err != nil {
+		t.Errorf("expected no error while no listener uses SASL, got %v", err)
+	}
+}

@@ -70,6 +70,8 @@ type Def struct {
 	Check   Check
 	Scope   Scope
 	Doc     string
+	// Remedy completes the error for a value that Check rejects, where choosing another value is not enough.
+	Remedy string
 	// Internal settings are parsed but hidden from listings.
 	Internal bool
 	// OnlyIfSet settings belong to a plug-in in Kafka, so DescribeConfigs lists them only if they are set.
@@ -267,6 +269,9 @@ func (d *Def) parse(text string) (any, error) {
 		v = text
 	}
 	if d.Check.ok != nil && !d.Check.ok(v) {
+		if d.Remedy != "" {
+			return nil, bad(d.Check.Text + "; " + d.Remedy)
+		}
 		return nil, bad(d.Check.Text)
 	}
 	return v, nil
