@@ -138,6 +138,11 @@ func TestListOfOnlyAES256SuitesServesClientsWithAES256(t *testing.T) {
 func TestMigrateCheckFindsProblemsInTheFilesOfANode(t *testing.T) {
 	t.Parallel()
 	const stores = "../../internal/security/authn/testdata/"
+	key, keyErr := os.ReadFile(stores + "key.pem")
+	signedWithSHA1, certificateErr := os.ReadFile(stores + "sha1.pem")
+	if err := errors.Join(keyErr, certificateErr); err != nil {
+		t.Fatal(err)
+	}
 	for name, c := range map[string]struct {
 		settings, options, want string
 		status                  int
@@ -147,6 +152,15 @@ func TestMigrateCheckFindsProblemsInTheFilesOfANode(t *testing.T) {
 			settings: "ssl.keystore.type=JCEKS\nssl.keystore.password=store-secret\nssl.keystore.location=" + stores +
 				"keytool.jceks",
 			want: "keytool -importkeystore", status: 1,
+		},
+		"BouncyCastle's key store and a CA with a negative serial number": {
+			settings: "ssl.keystore.type=PKCS12\nssl.keystore.password=store-secret\nssl.truststore.password=store-secret\n" +
+				"ssl.keystore.location=" + stores + "bouncycastle.p12\nssl.truststore.location=" + stores + "negative.p12",
+			want: "Stele can start",
+		},
+		"SHA-1": {
+			settings: "ssl.keystore.location=" + tempFile(t, append(key, signedWithSHA1...)),
+			want:     "reissue it with SHA-256", status: 1,
 		},
 		"only TLS 1.3 with AES-256": {
 			settings: "ssl.cipher.suites=TLS_AES_256_GCM_SHA384", want: "TLS_AES_128_GCM_SHA256", status: 1,
