@@ -24,12 +24,12 @@ func TestATokenIsValidBetweenTheFractionalTimesInItsClaims(t *testing.T) {
 		if _, err := mechanism.validate(t.Context(), token); err == nil {
 			t.Error("the token is accepted 250 ms before its nbf")
 		}
-		time.Sleep(500 * time.Millisecond)
+		<-time.After(500 * time.Millisecond) // virtual time
 		out, err := mechanism.validate(t.Context(), token)
 		if want := start.Add(750 * time.Millisecond); err != nil || !out.expires.Equal(want) {
 			t.Errorf("250 ms before its exp, the token gives a session until %v and error %v; want %v", out.expires, err, want)
 		}
-		time.Sleep(250 * time.Millisecond)
+		<-time.After(250 * time.Millisecond) // virtual time
 		if _, err := mechanism.validate(t.Context(), token); err == nil {
 			t.Error("the token is accepted at its exp")
 		}
