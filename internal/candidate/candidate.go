@@ -33,6 +33,18 @@ type Log struct {
 	EndOffset int64
 	// HighWatermark exceeds EndOffset if a crash lost records below the checkpointed high watermark.
 	HighWatermark int64
+	// Earlier has the leader epochs with records that precede LastEpoch, the latest first. It shows whether the log
+	// contains one that ends in an older epoch. Unused elements are zero.
+	Earlier EarlierEpochs
+}
+
+// EarlierEpochs is the part of a log's leader epoch history that a report has room for.
+type EarlierEpochs [4]EpochEnd
+
+// EpochEnd is a leader epoch and the offset after its last record.
+type EpochEnd struct {
+	Epoch     int32
+	EndOffset int64
 }
 
 // Report is a Log of a partition that has no leader in LeaderEpoch. No log changes during such an epoch, so a report
@@ -62,26 +74,54 @@ func (l Log) Awaited(best Log) bool {
 // MostComplete returns the log to elect; ok is false if no replica has reported one. Of equal logs it returns the
 // first. lost is true if a high watermark proves that all required logs lack committed records.
 //
-// The required logs are compared by last epoch, then by end offset. A higher last epoch proves nothing for another
-// replica: it may have led briefly and written records that were never committed, after which the next leader committed
-// records of an older epoch. It wins only if it extends the best required log, or if that log is known to be
-// incomplete.
+// The comparison starts from the required log with the highest last epoch and end offset. That replica has crashed, so
+// it may have lost records that a replica outside the ISR still has. Such a replica wins if it contains that log, or if
+// that log is known to be incomplete. A higher last epoch alone is not enough: the replica may have led briefly and
+// written records that were never committed, after which the next leader committed records of an older epoch.
 func MostComplete(logs []Log) (best Log, lost, ok bool) {
-	best, ok = longest(logs, func(l Log) bool { return l.Required })
-	lost = ok && slices.ContainsFunc(logs, func(l Log) bool {
-		sameHistory := l.Required || l.LastEpoch == best.LastEpoch || min(l.LastEpoch, best.LastEpoch) < 0
-		return l.State == HasLog && sameHistory && l.HighWatermark > best.EndOffset
-	})
+	required, ok := longest(logs, func(l Log) bool { return l.Required })
+	lost = ok && slices.ContainsFunc(logs, func(l Log) bool { return l.committedMoreThan(required) })
 	if !ok || lost {
 		best, ok = longest(logs, func(Log) bool { return true })
 		return best, lost, ok
 	}
-	if longer, found := longest(logs, func(l Log) bool {
-		return l.LastEpoch >= 0 && l.LastEpoch == best.LastEpoch && l.EndOffset > best.EndOffset
-	}); found {
-		best = longer
+	if longer, found := longest(logs, func(l Log) bool { return l.extends(required) }); found {
+		return longer, false, true
 	}
-	return best, false, true
+	return required, false, true
+}
+
+// endOf returns the latest epoch of l that is not above epoch, and its end. ok is false if the report does not show it.
+func (l Log) endOf(epoch int32) (end EpochEnd, ok bool) {
+	last := EpochEnd{l.LastEpoch, l.EndOffset}
+	for _, e := range append([]EpochEnd{last}, l.Earlier[:]...) {
+		if e.Epoch >= 0 && e.Epoch <= epoch && e.EndOffset > 0 {
+			return e, true
+		}
+	}
+	return EpochEnd{}, false
+}
+
+// extends reports whether l has every record of other, and more. Two logs with the same leader epoch at an offset are
+// identical up to it (P4).
+func (l Log) extends(other Log) bool {
+	end, known := l.endOf(other.LastEpoch)
+	contains := known && end.Epoch == other.LastEpoch && end.EndOffset >= other.EndOffset
+	return l.EndOffset > other.EndOffset && (contains || other.EndOffset == 0)
+}
+
+// committedMoreThan reports whether the high watermark of l covers a record that other lacks.
+func (l Log) committedMoreThan(other Log) bool {
+	// The end of an out-of-sync log in an older epoch was given up earlier, by an unclean election.
+	givenUp := !l.Required && l.LastEpoch >= 0 && l.LastEpoch < other.LastEpoch
+	if l.State != HasLog || givenUp {
+		return false
+	}
+	shared := other.EndOffset
+	if end, known := l.endOf(other.LastEpoch); known && l.LastEpoch > other.LastEpoch {
+		shared = min(shared, end.EndOffset) // from there on, l has epochs that other never saw
+	}
+	return l.HighWatermark > shared
 }
 
 // longest returns the selected log with the highest last epoch and end offset. A log that retention has emptied has no

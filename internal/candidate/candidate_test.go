@@ -13,6 +13,12 @@ func other(broker, epoch int32, end, hw int64) Log {
 	return Log{Broker: broker, LastEpoch: epoch, EndOffset: end, HighWatermark: hw}
 }
 
+// after sets the epoch that precedes a log's last one.
+func after(epoch int32, end int64, l Log) Log {
+	l.Earlier[0] = EpochEnd{epoch, end}
+	return l
+}
+
 func TestMostComplete(t *testing.T) {
 	for name, c := range map[string]struct {
 		logs []Log
@@ -28,6 +34,11 @@ func TestMostComplete(t *testing.T) {
 		"required log emptied in place": {[]Log{required(1, -1, 0, 0), other(2, 1, 15, 12)}, 2, true},
 		"loss admits a later epoch":     {[]Log{required(1, 1, 11, 30), other(2, 2, 25, 0)}, 2, true},
 		"loss that another log covers":  {[]Log{required(1, 1, 11, 30), required(2, 1, 30, 0)}, 2, false},
+		"committed in a later epoch":    {[]Log{required(1, 0, 100, 100), other(2, 1, 200, 200)}, 2, true},
+		"extension in a later epoch":    {[]Log{required(1, 0, 90, 80), after(0, 100, other(2, 1, 200, 0))}, 2, false},
+		"extension of an empty log":     {[]Log{required(1, -1, 0, 0), other(2, 1, 15, 0)}, 2, false},
+		"later epoch that diverges":     {[]Log{required(1, 1, 11, 0), after(1, 10, other(2, 2, 15, 10))}, 1, false},
+		"old disk with a longer tail":   {[]Log{required(1, 0, 150, 90), after(0, 100, other(2, 1, 120, 120))}, 2, true},
 		"no required log":               {[]Log{other(1, 1, 9, 9), other(2, 2, 5, 5)}, 2, false},
 	} {
 		for _, logs := range [][]Log{c.logs, {c.logs[1], c.logs[0]}} {

@@ -15,6 +15,44 @@ type Status struct {
 	Replicas   []Replica `json:"replicas"`
 	// Advice says how to proceed, and at what risk.
 	Advice string `json:"advice"`
+	// Forced is what an unclean election would do now.
+	Forced Forced `json:"uncleanElection"`
+}
+
+// Forced predicts an unclean election.
+type Forced struct {
+	Risk Risk `json:"risk"`
+	// Leader is the broker that would be elected, or -1 if that is not known.
+	Leader int32 `json:"leader"`
+	// LostFrom is the first offset whose records may be lost, or -1 if that is not known.
+	LostFrom int64 `json:"lostFrom"`
+}
+
+// Risk classifies what an unclean election can lose.
+type Risk string
+
+// The values of Risk.
+const (
+	RiskInSync    Risk = "in-sync"     // only records that the new leader lost in a power failure
+	RiskOutOfSync Risk = "out-of-sync" // the records that the new leader had not replicated
+	RiskEmpty     Risk = "empty"       // all local records, because no replica has a log
+	RiskUnknown   Risk = "unknown"     // no running replica has reported a log
+)
+
+// Unpredictable is the prediction for a partition without a reported log.
+var Unpredictable = Forced{Risk: RiskUnknown, Leader: -1, LostFrom: -1}
+
+func predict(logs []Log) Forced {
+	best, _, found := MostComplete(logs)
+	switch {
+	case slices.ContainsFunc(logs, func(l Log) bool { return l.Required && l.State == HasLog }):
+		return Forced{Risk: RiskInSync, Leader: best.Broker, LostFrom: best.EndOffset}
+	case found:
+		return Forced{Risk: RiskOutOfSync, Leader: best.Broker, LostFrom: best.EndOffset}
+	case !slices.ContainsFunc(logs, Log.Unknown):
+		return Forced{Risk: RiskEmpty, Leader: -1, LostFrom: 0}
+	}
+	return Unpredictable
 }
 
 // Replica is a Log for display. The epoch and the offset are -1 if unknown.
@@ -36,9 +74,9 @@ var stateTexts = map[State]struct{ name, summary string }{
 
 // Explain returns the status of a leaderless partition with these replicas. partition is a name such as orders-3.
 func Explain(partition string, logs []Log) Status {
-	s := Status{WaitingFor: []int32{}}
+	s := Status{WaitingFor: []int32{}, Forced: predict(logs)}
 	var wiped, damaged []int32
-	best, lost, found := MostComplete(logs)
+	best, _, _ := MostComplete(logs)
 	for _, l := range logs {
 		text := stateTexts[l.State]
 		r := Replica{Broker: l.Broker, State: text.name, LastEpoch: -1, EndOffset: -1, Summary: text.summary}
@@ -62,13 +100,14 @@ func Explain(partition string, logs []Log) Status {
 			wiped = append(wiped, l.Broker)
 		}
 	}
-	complete := slices.ContainsFunc(logs, func(l Log) bool { return l.Required && l.State == HasLog })
-	if len(s.WaitingFor) == 0 && complete {
-		s.WaitingFor = append(s.WaitingFor, best.Broker) // it is still fenced
+	if len(s.WaitingFor) == 0 && s.Forced.Risk == RiskInSync {
 		for _, l := range logs {
-			if lost && l.State == NotReported {
-				s.WaitingFor = append(s.WaitingFor, l.Broker)
+			if l.State == NotReported {
+				s.WaitingFor = append(s.WaitingFor, l.Broker) // it was out of sync, but may have more
 			}
+		}
+		if len(s.WaitingFor) == 0 {
+			s.WaitingFor = append(s.WaitingFor, best.Broker) // it is still fenced
 		}
 		s.Advice = "A leader is elected when the brokers have finished starting."
 		return s
@@ -85,14 +124,14 @@ func Explain(partition string, logs []Log) Status {
 			brokers(damaged))
 	}
 	command := "`stele partition elect --unclean " + partition + "`"
-	switch {
-	case complete:
+	switch s.Forced.Risk {
+	case RiskInSync:
 		s.Advice += fmt.Sprintf(" To proceed now, %s elects broker %d, which was in sync. After a power failure, it may lack records from offset %d on.",
 			command, best.Broker, best.EndOffset)
-	case found:
+	case RiskOutOfSync:
 		s.Advice += fmt.Sprintf(" To proceed now, %s elects broker %d, which was not in sync. Any records from offset %d on are then lost.",
 			command, best.Broker, best.EndOffset)
-	case !slices.ContainsFunc(logs, Log.Unknown):
+	case RiskEmpty:
 		s.Advice += fmt.Sprintf(" To proceed now, %s restarts the partition without its local records.", command)
 	default:
 		s.Advice += " No other replica has reported a log."

@@ -38,6 +38,8 @@ type contact struct {
 	fullDirs []kafka.UUID
 	// registered is when this incarnation registered, or zero if that was with another controller.
 	registered time.Time
+	// rolledBack is set if this incarnation started from an old copy of its disks.
+	rolledBack bool
 	// logs has the broker's reports for leaderless partitions. It is nil if the broker does not report.
 	logs map[kafka.TopicIDPartition]candidate.Report
 	// reported are the reports of the heartbeat that is being processed.
@@ -124,6 +126,8 @@ func (c *Controller) RegisterBroker(at At, req *kmsg.BrokerRegistrationRequest) 
 		o.leaveISRs(req.BrokerID, !clean)
 		k := c.contact(req.BrokerID)
 		*k = contact{offset: -1, registered: at.Now}
+		// Every start removes the clean shutdown marker, so only an old copy of the disks has an earlier epoch's.
+		k.rolledBack = req.Version >= 3 && req.PreviousBrokerEpoch >= 0 && req.PreviousBrokerEpoch < old.Epoch
 	}
 	o.add(rec)
 	return o.result(false, RegisterBrokerReply{BrokerEpoch: epoch})

@@ -49,7 +49,9 @@ type Controller struct {
 	tokens tokenIndex
 
 	// Soft state of the active controller.
-	active    bool
+	active bool
+	// activated is when this controller last became active.
+	activated time.Time
 	contacts  map[int32]*contact
 	schedules schedules
 	// departures has the latest departure of each broker.

@@ -163,7 +163,7 @@ func (o *op) minISRForELR() []metadata.Record {
 // entry of the new term.
 func (c *Controller) Activate(at At, level metadata.Level, credentials ...metadata.Record) Result {
 	o := c.begin(at)
-	c.active = true
+	c.active, c.activated = true, at.Now
 	c.contacts = map[int32]*contact{}
 	for id, b := range c.img.Brokers().All() {
 		if !b.Fenced {

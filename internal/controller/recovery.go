@@ -142,7 +142,7 @@ func (b *partitionChange) chooseLastKnown(logs []candidate.Log) (leader int32, c
 	if len(logs) == 1 && logs[0].Required && b.mayLead(logs[0].Broker) {
 		// No other replica can have more. Kafka counts this as unclean, which on a single node would raise an alert
 		// for every partition after every crash.
-		return logs[0].Broker, true
+		return logs[0].Broker, !b.onlyOldCopies(logs)
 	}
 	required := map[candidate.State]bool{}
 	kafkaBroker := metadata.NoLeader // a required replica that can lead but not report
@@ -164,12 +164,46 @@ func (b *partitionChange) chooseLastKnown(logs []candidate.Log) (leader int32, c
 		return kafkaBroker, false
 	case !b.mayLead(best.Broker):
 		return metadata.NoLeader, true
-	case lost && slices.ContainsFunc(logs, func(l candidate.Log) bool {
-		return l.State == candidate.NotReported && b.o.c.sessionValid(b.o.now, l.Broker)
-	}):
-		return metadata.NoLeader, true // a running replica that was out of sync may have the lost records
+	case slices.ContainsFunc(logs, func(l candidate.Log) bool { return b.mayYetReport(l, best) }):
+		return metadata.NoLeader, true
 	}
-	return best.Broker, !lost && !required[candidate.CannotReport]
+	// The partition is still recovering if its last election was unclean, or if a quorum recovery found no replica that
+	// was in sync. Replicas with more records then have yet to truncate them.
+	recovering := b.p.RecoveryState == metadata.Recovering
+	return best.Broker, !lost && !required[candidate.CannotReport] && !recovering && !b.onlyOldCopies(logs)
+}
+
+// mayYetReport reports whether an election of best should wait for a replica that is not required. All required ones
+// have crashed, so it may have committed records that they lost. It is awaited while its broker is running, and for one
+// session timeout after best has returned, because the nodes of a cluster never start at quite the same time.
+func (b *partitionChange) mayYetReport(l, best candidate.Log) bool {
+	c, now := b.o.c, b.o.now
+	returned := c.activated
+	if k := c.contacts[best.Broker]; k != nil && k.registered.After(returned) {
+		returned = k.registered
+	}
+	expected := c.sessionValid(now, l.Broker) || c.startedRecently(now, l.Broker) || now.Sub(returned) < c.sessionTimeout()
+	return l.State == candidate.NotReported && expected
+}
+
+// startedRecently reports whether a broker has registered within the last session timeout.
+func (c *Controller) startedRecently(now time.Time, id int32) bool {
+	k := c.contacts[id]
+	return k != nil && now.Sub(k.registered) < c.sessionTimeout()
+}
+
+// onlyOldCopies reports whether every required log was put back from an old copy of its disk, so that none shows what
+// was committed. It is false for a tiered partition: its leader finds the missing records in the remote log, and an
+// unclean election would allow it to replace them instead.
+func (b *partitionChange) onlyOldCopies(logs []candidate.Log) bool {
+	if topic, ok := b.o.img.TopicByID(b.topic); ok && b.o.img.Tiered(topic.Name) {
+		return false
+	}
+	return !slices.ContainsFunc(logs, func(l candidate.Log) bool {
+		k := b.o.c.contacts[l.Broker]
+		rolledBack := k != nil && k.rolledBack
+		return l.Required && l.State != candidate.NoLog && !rolledBack
+	})
 }
 
 // reportsSoon reports whether unclean.leader.election.enable should wait for a replica. The wait is bounded by the
@@ -178,9 +212,8 @@ func (b *partitionChange) reportsSoon(l candidate.Log) bool {
 	if b.mayLead(l.Broker) {
 		return l.State == candidate.NotReported
 	}
-	k := b.o.c.contacts[l.Broker]
-	return l.Required && (l.State == candidate.NotReported || l.State == candidate.HasLog) && k != nil &&
-		b.o.now.Sub(k.registered) < b.o.c.sessionTimeout()
+	mayHaveLog := l.State == candidate.NotReported || l.State == candidate.HasLog
+	return mayHaveLog && b.o.c.startedRecently(b.o.now, l.Broker)
 }
 
 // chooseUnclean selects among replicas that can lead. One without a report is preferred only if it was in sync and the

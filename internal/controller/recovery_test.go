@@ -159,11 +159,13 @@ func TestStaleReportsDoNotDecide(t *testing.T) {
 	}
 }
 
-// A replica that had left the ISR while the leader kept running is not awaited, and its log cannot win by its epoch.
+// A replica that had left the ISR while the leader kept running is awaited only briefly, and its log cannot win by its
+// epoch alone.
 func TestReplicaThatWasOutOfSyncIsNotRequired(t *testing.T) {
 	t.Parallel()
 	for _, returns := range []bool{false, true} {
 		k := newOutage(t)
+		k.c.ReportLogs(3, k.broker(3).Epoch, nil)
 		k.fence(3)
 		k.now = k.now.Add(time.Second)
 		k.restart(1, 2)
@@ -172,7 +174,77 @@ func TestReplicaThatWasOutOfSyncIsNotRequired(t *testing.T) {
 		}
 		k.report(1, held(1, 8))
 		k.report(2, held(1, 9))
+		if !returns {
+			k.expect("none")
+			k.now = k.now.Add(k.c.sessionTimeout())
+			k.report(2, held(1, 9))
+		}
 		k.expect("2")
+	}
+}
+
+// Broker 1 stops cleanly and leaves the ISR. The others then lose power, and with it records that broker 1 has.
+func TestReplicaThatStoppedBeforeAPowerCutIsCompared(t *testing.T) {
+	t.Parallel()
+	flushed := candidate.Log{LastEpoch: 1, EndOffset: 200, HighWatermark: 200}
+	for name, wait := range map[string]func(*outage){
+		"it starts a little later": func(k *outage) { k.now = k.now.Add(k.c.sessionTimeout() / 2) },
+		"it recovers its logs for long": func(k *outage) {
+			k.restart(1)
+			k.now = k.now.Add(time.Hour)
+			k.c.ReportLogs(1, k.broker(1).Epoch, nil)
+			k.fence(1)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newOutage(t)
+			k.fence(1)
+			k.now = k.now.Add(time.Second)
+			k.failover()
+			k.restart(2, 3)
+			wait(k)
+			k.report(2, held(0, 100))
+			status := candidate.Explain("t-0", k.report(3, held(0, 100)))
+			k.expect("none")
+			if !slices.Equal(status.WaitingFor, []int32{1}) {
+				t.Errorf("want to wait for broker 1: %+v", status)
+			}
+			k.report(1, flushed)
+			k.expect("1 unclean") // records that were written after it stopped are lost
+		})
+	}
+}
+
+// A quorum recovery leaves this state if only a replica survives that was out of sync.
+func TestComparisonInARecoveringPartitionIsUnclean(t *testing.T) {
+	t.Parallel()
+	k := newOutage(t)
+	k.crashAll()
+	topic, _ := k.c.Image().Topic("t")
+	change := metadata.NewPartitionChange(topic.ID, 0)
+	change.LastKnownELR, change.LeaderRecoveryState = []int32{2}, metadata.Recovering
+	k.replay([]metadata.Record{change})
+	k.report(1, held(-1, 0))
+	k.report(3, held(-1, 0))
+	k.report(2, held(0, 9))
+	k.expect("2 unclean")
+}
+
+func TestElectionAmongOldCopiesOfTheDisksIsUnclean(t *testing.T) {
+	t.Parallel()
+	for want, putBack := range map[string][]int32{"1": {2, 3}, "1 unclean": {1, 2, 3}} {
+		k := newOutage(t)
+		k.crashAll()
+		for _, id := range putBack {
+			k.c.BrokerConnectionLost(k.now, id)
+			req := registration(id, 99)
+			req.PreviousBrokerEpoch = k.broker(id).Epoch - 1
+			k.must(k.c.RegisterBroker(k.at(), req))
+		}
+		for id := int32(1); id <= 3; id++ {
+			k.report(id, held(0, 9))
+		}
+		k.expect(want)
 	}
 }
 

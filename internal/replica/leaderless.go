@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/candidate"
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
@@ -82,10 +83,22 @@ func (m *Manager) describeLog(a assignment) candidate.Log {
 	l.State, l.EndOffset = candidate.HasLog, v.EndOffset
 	l.HighWatermark = max(v.HighWatermark, p.checkpointedHW.Load())
 	// The latest entry of the epoch cache may have no records.
-	if epoch, ok := v.Epochs.ForOffset(v.EndOffset - 1); ok && v.EndOffset > v.LogStartOffset {
-		l.LastEpoch = epoch
+	if last, ok := v.Epochs.ForOffset(v.EndOffset - 1); ok && v.EndOffset > v.LogStartOffset {
+		l.LastEpoch, l.Earlier = last, earlierEpochs(v.Epochs.Entries(), last)
 	}
 	return l
+}
+
+// earlierEpochs returns the latest leader epochs below last, with their end offsets.
+func earlierEpochs(entries []epoch.Entry, last int32) (earlier candidate.EarlierEpochs) {
+	n := 0
+	for i := len(entries) - 1; i > 0 && n < len(earlier); i-- {
+		if previous := entries[i-1].Epoch; previous < last {
+			earlier[n] = candidate.EpochEnd{Epoch: previous, EndOffset: entries[i].StartOffset}
+			n++
+		}
+	}
+	return earlier
 }
 
 // SetCandidates stores the controller's view of partitions that remain leaderless, and logs those that keep waiting.

@@ -15,6 +15,7 @@ func TestLogReportsSurviveEncoding(t *testing.T) {
 		Partition: kafka.TopicIDPartition{TopicID: kafka.UUID{1}, Partition: 2}, LeaderEpoch: 3,
 		Log: candidate.Log{Broker: 4, State: candidate.NoLog, Required: true, LastEpoch: -1, EndOffset: 1 << 40},
 	}
+	report.Earlier[1] = candidate.EpochEnd{Epoch: 5, EndOffset: 6}
 	for _, sent := range [][]candidate.Report{nil, {report, report}} {
 		req, received := kmsg.NewPtrBrokerHeartbeatRequest(), kmsg.NewPtrBrokerHeartbeatRequest()
 		SetLogReports(&req.UnknownTags, sent)
@@ -39,5 +40,16 @@ func TestMalformedLogReportsAreRejected(t *testing.T) {
 	tags.Set(tagLogReports, make([]byte, 7))
 	if _, _, err := LogReports(&tags, 2); err == nil {
 		t.Error("accepted a partial report")
+	}
+}
+
+func TestLogReportsOfAnEarlierReleaseAreAccepted(t *testing.T) {
+	var tags kmsg.Tags
+	field := make([]byte, 50)
+	field[41] = 7 // the end offset
+	tags.Set(tagLogReports, field)
+	want := []candidate.Report{{Log: candidate.Log{EndOffset: 7}}}
+	if got, _, err := LogReports(&tags, 2); err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
 }
