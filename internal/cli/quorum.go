@@ -181,8 +181,8 @@ func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
 	}
 	e.printLine("metadata from node %d; new quorum epoch %d, next producer id %d", plan.Source, plan.QuorumEpoch,
 		plan.NextProducerID)
-	e.printLine("partitions: %d recovered, %d empty, %d offline; --output json lists them", states[rebuild.Recovered],
-		states[rebuild.Empty], states[rebuild.Offline])
+	e.printLine("partitions: %d recovered, %d empty, %d offline, %d out of sync; --output json lists them",
+		states[rebuild.Recovered], states[rebuild.Empty], states[rebuild.Offline], states[rebuild.OutOfSync])
 	for _, warning := range plan.Warnings {
 		e.printLine("warning: %s", warning)
 	}

@@ -176,6 +176,25 @@ func TestThePlanWarnsOfRecordsThatMayHaveBeenCommitted(t *testing.T) {
 	}
 }
 
+func TestASurvivorThatWasOutOfSyncIsElectedUncleanlyWithAWarning(t *testing.T) {
+	shrink := metadata.NewPartitionChange(ordersID, 0)
+	shrink.ISR = []int32{2, 3}
+	plan, img := recovered(t, options(surviving(t, shrink), map[int32][]Replica{1: {orders(5, 100)}}))
+	want := "orders-0: the new leader 1 was out of sync, so any records from offset 100 on are lost"
+	if len(plan.Warnings) != 1 || !strings.HasPrefix(plan.Warnings[0], want) || plan.Partitions[0].State != OutOfSync {
+		t.Errorf("got state %s and the warnings %q; want %q", plan.Partitions[0].State, plan.Warnings, want)
+	}
+	p, _ := img.Partition("orders", 0)
+	if len(p.ISR) > 0 || !slices.Equal(p.LastKnownELR, []int32{1}) || p.RecoveryState != metadata.Recovering {
+		t.Errorf("want an unclean election of broker 1, got %+v", p)
+	}
+
+	plan, _ = recovered(t, options(surviving(t, shrink), map[int32][]Replica{1: {orders(5, 100)}, 3: {orders(5, 100)}}))
+	if len(plan.Warnings) > 0 || plan.Partitions[0].State != Recovered {
+		t.Errorf("with an in-sync survivor: state %s, warnings %q", plan.Partitions[0].State, plan.Warnings)
+	}
+}
+
 func TestCountersSkipAheadOfEveryEarlierGeneration(t *testing.T) {
 	for name, c := range map[string]struct {
 		reported, after int32

@@ -19,6 +19,9 @@ type State string
 const (
 	// Recovered means that the most complete surviving replica leads.
 	Recovered State = "recovered"
+	// OutOfSync means that only replicas survive that the metadata shows out of sync. The most complete one leads after
+	// an unclean election, and the records that it lacks are lost.
+	OutOfSync State = "out-of-sync"
 	// Empty means that no replica exists although no disk with one is known to be lost. The partition restarts empty.
 	Empty State = "empty"
 	// Offline means that every replica was on a lost disk. The partition gets no leader.
@@ -38,6 +41,8 @@ type Partition struct {
 	LeaderEpoch int32 `json:"leaderEpoch"`
 	// undecided lists the brokers that may have committed records that the leader lacks.
 	undecided []int32
+	// inSync lists the brokers that had every committed record according to the metadata, if the state is OutOfSync.
+	inSync []int32
 }
 
 // located is a replica and its broker.
@@ -196,6 +201,11 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 				"they were committed; copy the partition's directories before you start the brokers", name, index,
 				display.IDs(outcome.undecided), outcome.Leader)
 		}
+		if outcome.State == OutOfSync {
+			p.warn("%s-%d: the new leader %d was out of sync, so any records from offset %d on are lost, and its "+
+				"election is unclean; to keep them, add a report with the disks of broker %s", name, index,
+				outcome.Leader, outcome.EndOffset, display.IDs(outcome.inSync))
+		}
 		if tiered {
 			// The leader then continues at the end of the remote log, which a lost replica may have extended.
 			rec.LeaderRecoveryState = metadata.Recovering
@@ -285,6 +295,10 @@ func (p *planner) partition(
 		best = mostComplete(found, replicas)
 		outcome.State, outcome.Leader, outcome.EndOffset = Recovered, best.broker, best.EndOffset
 		rec.ISR, outcome.undecided = []int32{best.broker}, undecided(found, best)
+		if inSync := inSyncReplicas(before); len(inSync) > 0 && !p.anySurvives(before, inSync, holders) {
+			outcome.State, outcome.inSync = OutOfSync, inSync
+			p.electUncleanly(rec)
+		}
 	case gone >= 0:
 		// The replica keeps its directory ID, so a new disk in that broker is not elected.
 		outcome.State, outcome.Leader = Offline, metadata.NoLeader
@@ -307,6 +321,30 @@ func (p *planner) partition(
 		rec.Directories = append(rec.Directories, dir)
 	}
 	return rec, outcome
+}
+
+// inSyncReplicas returns the brokers that had every committed record of a partition, in ascending order.
+func inSyncReplicas(partition *metadata.Partition) []int32 {
+	ids := slices.Concat(partition.ISR, partition.ELR, partition.LastKnownELR)
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// anySurvives reports whether one of brokers is among the holders, and still has the disk that the metadata names.
+func (p *planner) anySurvives(before *metadata.Partition, brokers, holders []int32) bool {
+	return slices.ContainsFunc(brokers, func(id int32) bool {
+		return slices.Contains(holders, id) && !p.diskLost(before, id)
+	})
+}
+
+// electUncleanly changes rec so that the election of its only ISR member is unclean.
+func (p *planner) electUncleanly(rec *metadata.PartitionRecord) {
+	rec.LeaderRecoveryState = metadata.Recovering
+	// Brokers report an election as unclean only if the leader comes from outside the ISR. Without eligible leader
+	// replicas, the ISR must not be empty.
+	if p.old.ELREnabled() {
+		rec.ISR, rec.LastKnownELR = nil, rec.ISR
+	}
 }
 
 // lostBrokers returns the lost nodes that the metadata knows as brokers.
