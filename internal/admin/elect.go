@@ -1,15 +1,20 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/candidate"
 )
 
 // ElectionResult is the outcome of an election for one partition.
@@ -59,4 +64,55 @@ func ElectLeaders(
 		}
 	}
 	return views, errors.Join(errs...)
+}
+
+// LeaderlessPartition is a partition without a leader, and what an unclean election of it would do.
+type LeaderlessPartition struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	candidate.Forced
+	// WaitingFor lists the brokers whose return would make an unclean election unnecessary.
+	WaitingFor []int32 `json:"waitingFor"`
+}
+
+// Leaderless returns the partitions without a leader, sorted by topic and index. If topics is not empty, it returns
+// only those among them, and fails if one does not exist.
+func Leaderless(ctx context.Context, client *kgo.Client, topics map[string][]int32) ([]LeaderlessPartition, error) {
+	const what = "find the partitions without a leader"
+	details, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, slices.Collect(maps.Keys(topics))...)
+	if err != nil {
+		return nil, WrapError(what, err)
+	}
+	for topic, ids := range topics {
+		for _, id := range ids {
+			if _, exists := details[topic].Partitions[id]; !exists {
+				cause := cmp.Or[error](details[topic].Err, kerr.UnknownTopicOrPartition)
+				return nil, WrapError(fmt.Sprintf("find %s-%d", topic, id), cause)
+			}
+		}
+	}
+	// The topics are queried together, because each query may wait for a broker that hangs.
+	sorted := details.Sorted()
+	statuses := make([]map[int32]*candidate.Status, len(sorted))
+	var queries sync.WaitGroup
+	for i, topic := range sorted {
+		queries.Go(func() { statuses[i] = recoveryStatus(ctx, client, topic) })
+	}
+	queries.Wait()
+	found := []LeaderlessPartition{}
+	for i, topic := range sorted {
+		for _, p := range topic.Partitions.Sorted() {
+			selected := len(topics) == 0 || slices.Contains(topics[topic.Topic], p.Partition)
+			if p.Leader >= 0 || !selected {
+				continue
+			}
+			one := LeaderlessPartition{topic.Topic, p.Partition, candidate.Unpredictable, []int32{}}
+			// A broker of an earlier release sends a status without a prediction.
+			if status := statuses[i][p.Partition]; status != nil && status.Forced.Risk != "" {
+				one.Forced, one.WaitingFor = status.Forced, status.WaitingFor
+			}
+			found = append(found, one)
+		}
+	}
+	return found, nil
 }

@@ -25,7 +25,7 @@ func newPartition(e *env) *cobra.Command {
 }
 
 func newPartitionElect(e *env) *cobra.Command {
-	var all, unclean bool
+	var all, unclean, dryRun, force bool
 	cmd := &cobra.Command{
 		Use:   "elect [TOPIC-PARTITION...]",
 		Short: "Run a preferred or unclean leader election",
@@ -33,28 +33,39 @@ func newPartitionElect(e *env) *cobra.Command {
 
 With --unclean, a leaderless partition elects the running replica with the most complete log,
 or restarts empty if no replica has a log. Records that this replica lacks are lost, so use it
-only if the others will not return. "stele topic describe" shows what each replica holds.`,
+only if the others will not return. --dry-run shows what each election would risk, and
+"stele topic describe" what each replica holds. With --all, confirm the loss with --force.`,
 		Example: `  stele partition elect --all
   stele partition elect orders-0 orders-3
-  stele partition elect --unclean orders-3`,
+  stele partition elect --unclean orders-3
+  stele partition elect --unclean --all --dry-run
+  stele partition elect --unclean --all --force`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case all == (len(args) > 0):
 				return usagef("partition elect: name partitions, such as orders-3, or give --all for all of them")
-			case all && unclean:
-				return usagef(
-					"partition elect --unclean: name the partitions whose records may be lost, such as orders-3")
+			case (dryRun || force) && !unclean:
+				return usagef("partition elect: --dry-run and --force need --unclean; a preferred election loses nothing")
+			case all && unclean && !dryRun && !force:
+				return usagef("partition elect --unclean --all may lose records of every partition without a leader: " +
+					"review the risk with --dry-run, and confirm with --force")
 			}
 			topics, err := partitionsByTopic(args)
 			if err != nil {
 				return err
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				if unclean && (all || dryRun) {
+					return e.electLeaderless(ctx, client, topics, dryRun)
+				}
 				return e.elect(ctx, client, topics, unclean)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "all partitions that are not led by their preferred replica")
+	cmd.Flags().BoolVar(&all, "all", false,
+		"all partitions that are not led by their preferred replica; with --unclean, all without a leader")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "with --unclean, show what each election would risk, and change nothing")
+	cmd.Flags().BoolVar(&force, "force", false, "confirm --unclean --all")
 	cmd.Flags().BoolVar(&unclean, "unclean", false,
 		"allow an out-of-sync leader for leaderless partitions; records may be lost")
 	return cmd

@@ -116,6 +116,9 @@ func (s *snapshot) checkPartitions() (found []Finding) {
 		if f.Fix = "stele doctor --in-sync --wait 30m"; kind.check == Leaderless {
 			f.Fix = "stele topic describe --unavailable-partitions"
 		}
+		if kind.check == Leaderless && len(f.Partitions) > 1 {
+			f.Advice += "; `stele partition elect --unclean --all --dry-run` sums up that risk for all of them"
+		}
 		if failed && kind.check == Leaderless {
 			f.Advice += "; if the last copy is damaged, the broker's log says so and names `stele log salvage`"
 		}

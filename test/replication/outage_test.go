@@ -1,11 +1,16 @@
 package replication
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // outageTopics has a topic for each possible leader and for both values of min.insync.replicas, because the order in
@@ -96,4 +101,78 @@ func TestFullOutageLosesNothing(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Broker 1 stops cleanly with 200 records. The others lose power, and the last 100 with it, and start again first.
+func TestCleanlyStoppedReplicaLeadsAfterAPowerCut(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "broker.session.timeout.ms=60000")
+	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
+	c.mustProduce(1, "t", -1, "v", 0, 100)
+	flushed := int64(len(c.equal("t", 100, 1, 2, 3)))
+	c.brokers[1].stop()
+	c.brokers[1].start()
+	leader := c.state("t", func(s state) bool { return s.leader > 1 && len(s.isr) == 3 }).leader
+	c.mustProduce(leader, "t", -1, "v", 100, 100)
+	c.equal("t", 200, 1, 2, 3)
+	c.brokers[1].stop()
+	c.controller.Kill()
+	for _, b := range []*node{c.brokers[2], c.brokers[3]} {
+		b.Kill()
+		if err := os.Truncate(b.segment("t", 0), flushed); err != nil {
+			t.Fatal(err)
+		}
+		for _, checkpoint := range []string{"replication-offset-checkpoint", "recovery-point-offset-checkpoint"} {
+			if err := os.RemoveAll(b.dirs[0] + "/" + checkpoint); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	c.controller.start()
+	for _, id := range []int32{2, 3, 1} {
+		c.brokers[id].start()
+	}
+	c.led("t", 1, 1, 2, 3)
+	if held := values(t, c.equal("t", 200, 1, 2, 3)); held[199] != "v199" {
+		t.Errorf("offset 199 holds %q, want v199", held[199])
+	}
+}
+
+func TestAllLeaderlessPartitionsAreElectedAfterADryRun(t *testing.T) {
+	t.Parallel()
+	const partitions = 200
+	c := newCluster(t, 2)
+	stele := func(args string) (string, error) {
+		all := append(strings.Fields(args), "--bootstrap-server", c.brokers[1].addr)
+		out, err := exec.Command(harness.MustBinary(t), all...).CombinedOutput()
+		return strings.Join(strings.Fields(string(out)), " "), err
+	}
+	prints := func(args, want string) {
+		t.Helper()
+		c.until(args+" prints "+want, func() (bool, string) {
+			out, err := stele(args)
+			return err == nil && strings.Contains(out, want), out
+		})
+	}
+	prints(fmt.Sprint("topic create many --replication-factor 2 --partitions ", partitions), "")
+	prints("partition elect --unclean --all --dry-run", "No unclean election is needed")
+	c.brokers[1].stop()
+	c.brokers[2].stop()
+	c.brokers[1].start()
+
+	prints("partition elect --unclean --all --dry-run", "LOST FROM OFFSET PARTITIONS many out-of-sync 2 1 0 0-199 ")
+	var plan struct{ Partitions []map[string]any }
+	out, _ := stele("partition elect --unclean many-7 --dry-run --output json")
+	want := "[map[leader:1 lostFrom:0 partition:7 risk:out-of-sync topic:many waitingFor:[2]]]"
+	if err := json.Unmarshal([]byte(out), &plan); err != nil || fmt.Sprint(plan.Partitions) != want {
+		t.Errorf("the dry run printed %s, want the partitions %s", out, want)
+	}
+	if out, err := stele("partition elect --unclean --all"); err == nil || !strings.Contains(out, "--force") {
+		t.Errorf("without --force: got %v and %s, want a rejection", err, out)
+	}
+	if out, err := stele("partition elect --unclean --all --force"); err != nil ||
+		!strings.HasPrefix(out, "A leader was elected for 200 of 200 partitions.") {
+		t.Errorf("got %v and %s, want 200 elections", err, out)
+	}
+	prints("partition elect --unclean --all --dry-run", "No unclean election is needed")
 }

@@ -1,0 +1,174 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/candidate"
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/kafka"
+)
+
+// uncleanElection is one partition in the output of `partition elect --unclean` with --all or --dry-run.
+type uncleanElection struct {
+	admin.LeaderlessPartition
+	// Outcome and Message are those of admin.ElectionResult. They are empty in a dry run.
+	Outcome string `json:"outcome,omitempty"`
+	Message string `json:"message,omitempty"`
+}
+
+// risks explains each risk, the worst first.
+var risks = []struct {
+	risk candidate.Risk
+	text string
+}{
+	{candidate.RiskEmpty, "no replica has a log; the partition restarts without its local records"},
+	{candidate.RiskOutOfSync, "the new leader was not in sync; the records that it had not replicated are lost"},
+	{candidate.RiskUnknown, "no running replica has reported a log; the election fails, or elects one that may be empty"},
+	{candidate.RiskInSync, "the new leader was in sync; it lacks records only if its machine lost power"},
+}
+
+// electLeaderless shows the risk of an unclean election for the leaderless partitions among topics, or for all if
+// topics is empty. Unless dryRun is set, it runs exactly the elections that it shows.
+func (e *env) electLeaderless(ctx context.Context, client *kgo.Client, topics map[string][]int32, dryRun bool) error {
+	leaderless, err := admin.Leaderless(ctx, client, topics)
+	if err != nil {
+		return err
+	}
+	selected := map[string][]int32{}
+	for _, p := range leaderless {
+		selected[p.Topic] = append(selected[p.Topic], p.Partition)
+	}
+	var results []admin.ElectionResult
+	if !dryRun && len(leaderless) > 0 {
+		// The failures of single partitions are in the results.
+		if results, err = admin.ElectLeaders(ctx, client, selected, true); results == nil {
+			return err
+		}
+	}
+	outcomes := map[kafka.TopicPartition]admin.ElectionResult{}
+	for _, r := range results {
+		outcomes[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r
+	}
+	elections := make([]uncleanElection, len(leaderless))
+	for i, p := range leaderless {
+		r := outcomes[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+		elections[i] = uncleanElection{p, r.Outcome, r.Message}
+	}
+	if err := e.showUncleanElections(elections, dryRun); err != nil {
+		return err
+	}
+	failed := slices.DeleteFunc(elections, func(u uncleanElection) bool { return u.Message == "" })
+	if len(failed) > 0 {
+		return fmt.Errorf("no leader was elected for %s; the first is %s-%d: %s",
+			display.Plural(len(failed), "partition"), failed[0].Topic, failed[0].Partition, failed[0].Message)
+	}
+	return err
+}
+
+func (e *env) showUncleanElections(elections []uncleanElection, dryRun bool) error {
+	if e.output == "json" {
+		return e.json(struct {
+			DryRun     bool              `json:"dryRun"`
+			Partitions []uncleanElection `json:"partitions"`
+		}{dryRun, elections})
+	}
+	if len(elections) == 0 {
+		e.printLine("No unclean election is needed: the partitions have leaders.")
+		return nil
+	}
+	elected, byRisk := 0, map[candidate.Risk]int{}
+	for _, u := range elections {
+		byRisk[u.Risk]++
+		if u.Outcome == "elected" {
+			elected++
+		}
+	}
+	if dryRun {
+		e.printLine("An unclean election may lose records of %s. Nothing was changed (--dry-run).",
+			display.Plural(len(elections), "partition"))
+	} else {
+		e.printLine("A leader was elected for %d of %s.", elected, display.Plural(len(elections), "partition"))
+	}
+	for _, r := range risks {
+		if byRisk[r.risk] > 0 {
+			e.printLine("  %d %s: %s", byRisk[r.risk], r.risk, r.text)
+		}
+	}
+	if err := e.show(nil, uncleanTable(elections, dryRun)); err != nil {
+		return err
+	}
+	if dryRun {
+		e.printLine("Starting the awaited brokers loses nothing. To give up their records instead, repeat the command " +
+			"with --force in place of --dry-run. --output json lists each partition.")
+	}
+	return nil
+}
+
+// uncleanTable has one row for the partitions of a topic that share the risk, the awaited brokers and the outcome.
+func uncleanTable(elections []uncleanElection, dryRun bool) table {
+	type key struct {
+		topic, awaited, outcome string
+		risk                    candidate.Risk
+	}
+	var order []key
+	groups := map[key][]uncleanElection{}
+	for _, u := range elections {
+		k := key{u.Topic, display.IDs(u.WaitingFor), u.Outcome, u.Risk}
+		if groups[k] == nil {
+			order = append(order, k)
+		}
+		groups[k] = append(groups[k], u)
+	}
+	t := table{header: []string{"TOPIC", "RISK", "AWAITED", "NEW LEADER", "LOST FROM OFFSET", "PARTITIONS"}}
+	if !dryRun {
+		t.header = slices.Insert(t.header, 1, "OUTCOME")
+	}
+	for _, k := range order {
+		var partitions, leaders []int32
+		var offsets []int64
+		for _, u := range groups[k] {
+			partitions, offsets = append(partitions, u.Partition), append(offsets, u.LostFrom)
+			if u.Leader >= 0 && !slices.Contains(leaders, u.Leader) {
+				leaders = append(leaders, u.Leader)
+			}
+		}
+		slices.Sort(leaders)
+		from := display.Number(slices.Min(offsets))
+		if highest := slices.Max(offsets); highest > slices.Min(offsets) {
+			from = fmt.Sprint(from, " to ", highest)
+		}
+		row := []any{k.topic, k.risk, k.awaited, display.IDs(leaders), from, partitionRanges(partitions)}
+		if !dryRun {
+			row = slices.Insert(row, 1, any(k.outcome))
+		}
+		t.add(row...)
+	}
+	return t
+}
+
+// partitionRanges formats ascending indexes as in "0-3,7", and ends with a count if they do not fit a column.
+func partitionRanges(ids []int32) string {
+	const maxRanges = 6
+	var ranges []string
+	for first := 0; first < len(ids); {
+		if len(ranges) == maxRanges {
+			return fmt.Sprintf("%s and %d more", strings.Join(ranges, ","), len(ids)-first)
+		}
+		last := first
+		for last+1 < len(ids) && ids[last+1] == ids[last]+1 {
+			last++
+		}
+		text := fmt.Sprint(ids[first])
+		if last > first {
+			text = fmt.Sprint(text, "-", ids[last])
+		}
+		ranges, first = append(ranges, text), last+1
+	}
+	return strings.Join(ranges, ",")
+}
