@@ -200,8 +200,20 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	}
 	a.w.mu.Unlock()
 	if len(req.Topics) > 0 && !a.w.lossless {
-		_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
+		a.requestElections(ctx, req)
 	}
+}
+
+// requestElections sends req, and tells the oracle of the losses that the operator accepts with it.
+func (a *admin) requestElections(ctx context.Context, req *kmsg.ElectLeadersRequest) {
+	a.w.mu.Lock()
+	for _, t := range req.Topics {
+		if req.ElectionType == 1 {
+			a.w.uncleanRequests[topicPartition{t.Topic, t.Partitions[0]}] = time.Now()
+		}
+	}
+	a.w.mu.Unlock()
+	_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
 }
 
 // reassign starts or cancels a partition reassignment.
@@ -236,7 +248,7 @@ func (a *admin) elect(ctx context.Context, k *topicKind, kind int8) {
 	t := kmsg.NewElectLeadersRequestTopic()
 	t.Topic, t.Partitions = k.name, []int32{int32(a.rng.IntN(k.partitions))}
 	req.Topics = append(req.Topics, t)
-	_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
+	a.requestElections(ctx, req)
 }
 
 // deleteRecords deletes committed records from a topic that allows it.

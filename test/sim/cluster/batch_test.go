@@ -2,9 +2,9 @@ package cluster
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
-	"time"
 )
 
 // This file implements the record batch format independently of the code under test.
@@ -74,7 +74,6 @@ type readBatch struct {
 	size                   int
 	producer               int64
 	control, transactional bool
-	written                time.Time // by the producer's clock
 	records                []readRecord
 }
 
@@ -84,6 +83,8 @@ type readRecord struct {
 	key    []byte
 	value  []byte
 }
+
+var errChecksum = errors.New("wrong checksum")
 
 // readBatches decodes raw. It ignores a partial last batch and returns an error for any other damage.
 func readBatches(raw []byte, ids bool, each func(*readBatch) error) error {
@@ -101,11 +102,11 @@ func readBatches(raw []byte, ids bool, each func(*readBatch) error) error {
 		raw = raw[size:]
 		b = readBatch{
 			base: int64(be.Uint64(one)), epoch: int32(be.Uint32(one[12:])), crc: be.Uint32(one[17:]), size: size,
-			written: time.UnixMilli(int64(be.Uint64(one[27:]))), records: b.records[:0],
+			records: b.records[:0],
 		}
 		b.last = b.base + int64(be.Uint32(one[23:]))
 		if sum := crc32.Checksum(one[21:], castagnoli); sum != b.crc || one[16] != 2 {
-			return fmt.Errorf("batch at offset %d: checksum %08x, bytes have %08x", b.base, b.crc, sum)
+			return fmt.Errorf("batch at offset %d: %w: %08x, bytes have %08x", b.base, errChecksum, b.crc, sum)
 		}
 		attributes := be.Uint16(one[21:])
 		b.control, b.transactional = attributes&controlBit != 0, attributes&transactionalBit != 0

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -70,11 +69,9 @@ type evidence struct {
 	low, high int32
 	what      string
 	judgedIn  int32 // the leader epoch in which a leader was found to have it
-	// isr is the ISR at that time. The record may be lost if all its members have since lost unsynced data, unless the
-	// topic flushes before acknowledging.
-	isr []int32
-	at  time.Time // when it was written, or before
 }
+
+func (v *evidence) record() sought { return sought{offset: v.offset, id: v.id} }
 
 func newChecker(w *world) *checker {
 	return &checker{w: w, truth: map[recordKey]known{}, mirrors: map[mirrorKey]*mirror{}}
@@ -134,6 +131,9 @@ func (j *checker) check(whole bool) error {
 				}
 				role := one.Role()
 				m, pos, err := j.read(l, p, one, whole)
+				if h.id == j.w.fragile && j.w.flipped(p.String(), err) {
+					continue // the final check fails unless it is repaired by then
+				}
 				if err != nil {
 					return fmt.Errorf("node %d, %s, %s in epoch %d: %w", h.id, p, role.Kind, role.LeaderEpoch, err)
 				}
@@ -147,6 +147,9 @@ func (j *checker) check(whole bool) error {
 		return err
 	}
 	for _, x := range leaders {
+		if err := x.p.checkRetention(); err != nil {
+			return fmt.Errorf("%s: %w", x.p, err)
+		}
 		if err := j.leads(x.m, x.p, x.role, x.hw); err != nil {
 			return fmt.Errorf("node %d, leader of %s in epoch %d: %w", x.m.l.h.id, x.p, x.role.LeaderEpoch, err)
 		}
@@ -178,9 +181,9 @@ func (j *checker) read(
 			acknowledged = max(acknowledged, d.before)
 		}
 	}
-	// A leader can lack local records that an earlier unclean leader has removed from the remote tier.
-	remoteGone := j.w.tiers(p) && (p.topic.kind.flush || len(p.uncleanIn) > 1)
-	if pos.LogStart > limit && p.topic.name != shareTopic && !remoteGone {
+	if j.w.tiers(p) && p.topic.kind.flush {
+		p.retainedFrom = max(p.retainedFrom, pos.LogStart)
+	} else if pos.LogStart > limit && p.topic.name != shareTopic {
 		return nil, pos, fmt.Errorf("the log starts at %d, but records were deleted only up to %d", pos.LogStart, limit)
 	}
 	if j.w.compacts(p) {
@@ -334,6 +337,7 @@ func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 	if len(b.records) == 0 {
 		return nil
 	}
+	p.noteSize(b)
 	for _, r := range b.records {
 		if r.offset < m.end() {
 			continue // the batch began below the log start, or is known
@@ -433,13 +437,8 @@ func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw
 	if epoch <= v.high {
 		return nil // an older leader, whose log may still be truncated
 	}
-	if j.w.uncleanSince(p, v.low, epoch) {
-		j.w.coverage.hit("records: lost in unclean elections")
-		v.what = ""
-		return nil
-	}
-	if j.w.allLost(p, v) {
-		j.w.coverage.hit("records: lost by the whole ISR")
+	objection := j.w.judgeLoss(p, v.record(), v.low)
+	if objection == nil {
 		v.what = ""
 		return nil
 	}
@@ -448,6 +447,6 @@ func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw
 		found = fmt.Sprintf("record %x of epoch %d", e.id, e.epoch)
 	}
 	return fmt.Errorf(
-		"P5: offset %d holds %s where record %x was %s in epoch %d; log start %d, end %d, unclean elections %v",
-		v.offset, found, v.id, v.what, v.low, m.start, m.end(), p.uncleanIn)
+		"P5: offset %d holds %s where record %x was %s in epoch %d; log start %d, end %d: %w",
+		v.offset, found, v.id, v.what, v.low, m.start, m.end(), objection)
 }

@@ -201,6 +201,9 @@ func (p *producer) run(ctx context.Context) {
 	p.id, p.next = -1, make([]int32, p.kind.partitions)
 	for p.step(ctx, p.pace) {
 		partition, records := p.rng.IntN(p.kind.partitions), 1+p.rng.IntN(3)
+		if partition >= p.kind.partitions-p.kind.added && partition >= len(p.w.partitionsOf(p.kind.name)) {
+			partition = 0 // it has not been added yet
+		}
 		if !p.idempotent || p.id >= 0 || p.initialize(ctx) {
 			p.produce(ctx, partition, records)
 		}
@@ -393,7 +396,6 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		return
 	}
 	op.fetched(from.epoch, one.HighWatermark)
-	isr := c.w.roleAt(from.leader, t.id, int32(partition)).ISR
 	err = readBatches(one.RecordBatches, true, func(b *readBatch) error {
 		for _, rec := range b.records {
 			if rec.offset < at.offset {
@@ -418,12 +420,12 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 			c.w.coverage.hit("records: consumed")
 			c.w.promise(t.id, int32(partition), evidence{
 				offset: rec.offset, id: rec.id, low: from.epoch, high: from.epoch, what: "shown to a consumer",
-				judgedIn: -1, isr: isr, at: b.written,
+				judgedIn: -1,
 			})
 		}
 		return nil
 	})
-	if err != nil {
+	if err != nil && !c.w.flipped(fmt.Sprint(c.kind.name, "-", partition), err) {
 		c.w.fail(fmt.Errorf("%s reads %s-%d from node %d in epoch %d: %w", c.name, c.kind.name, partition, from.leader,
 			from.epoch, err))
 	}

@@ -19,17 +19,21 @@ type commits struct {
 }
 
 type committed struct {
-	last    *oneCommit   // the last that was acknowledged
-	unsure  []*oneCommit // unacknowledged; may still be applied
-	count   int
-	unclean int // unclean elections of the offsets topic at the last acknowledgement
-	there   evidence
+	last   *oneCommit   // the last that was acknowledged
+	unsure []*oneCommit // unacknowledged; may still be applied
+	count  int
+	epoch  int32 // a leader epoch of the offsets topic in or after which last was written
 }
 
 type oneCommit struct {
 	offset int64
 	epoch  int32
 	text   string
+}
+
+// commitText returns metadata that identifies a commit, and is no part of another's.
+func commitText(client string, partition int32, count int) string {
+	return fmt.Sprintf("%s-%d-%d.", client, partition, count)
 }
 
 func newCommits(c *client, group string) *commits {
@@ -57,7 +61,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 		c.state[partition] = s
 	}
 	s.count++
-	one := &oneCommit{offset, epoch, fmt.Sprintf("%s-%d", c.name, s.count)}
+	one := &oneCommit{offset, epoch, commitText(c.name, partition, s.count)}
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = c.group, -1
 	rp := kmsg.NewOffsetCommitRequestTopicPartition()
@@ -65,8 +69,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 	rt := kmsg.NewOffsetCommitRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = topic, id, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	unclean := c.w.uncleanOffsets() // an election during the request may lose the commit
-	_, before := c.w.offsets()
+	since := c.w.offsetsEpochAt(c.coord)
 	resp, err := c.request(ctx, c.coord, 5*time.Second, req)
 	if err != nil {
 		c.coord = 0
@@ -83,9 +86,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 		s.unsure = append(s.unsure, one)
 		return
 	}
-	s.last, s.unclean = one, unclean
-	_, s.there = c.w.offsets()
-	s.there.low = before.low
+	s.last, s.epoch = one, since
 	c.w.coverage.hit("offsets: committed")
 }
 
@@ -129,12 +130,14 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 			return
 		}
 	}
-	if c.w.uncleanOffsets() != s.unclean || !c.w.coordinates(c.coord) || c.w.topicGone(id) ||
-		c.w.offsetsLost(&s.there) {
-		if c.w.coordinates(c.coord) {
-			s.last = nil // the commit may be legitimately lost
-		}
+	if !c.w.coordinates(c.coord) {
 		return
 	}
-	c.w.fail(fmt.Errorf("P9: group %s has %+v for %s-%d, committed was %+v", c.group, got, topic, partition, *s.last))
+	if !c.w.topicGone(id) {
+		if err := c.w.judgeLostCommit(s); err != nil {
+			c.w.fail(fmt.Errorf("P9: group %s has %+v for %s-%d, committed was %+v: %w", c.group, got, topic, partition,
+				*s.last, err))
+		}
+	}
+	s.last = nil
 }

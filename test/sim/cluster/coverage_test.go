@@ -51,6 +51,8 @@ var required = []string{
 	"tier: uploads", "tier: deleted objects", "tier: reads", "tier: replicas rebuilt", "tier: truncations",
 	"tier: leaders that continued the remote log",
 	"admin: topic setting changed", "share: records delivered again",
+	"records: lost, an unclean election was chosen", "records: lost, no reachable copy was left",
+	"records: lost, and reported with their offsets", "faults: power cut after a clean shutdown",
 	"order: a produce follows earlier operations",
 	"order: a read sees earlier operations",
 }

@@ -21,6 +21,9 @@ type decisions struct {
 	topics map[kafka.UUID]*topicState
 	names  map[string]*topicState
 	alive  map[int32]*brokerState
+	// caughtUp is when follow last had every record that an active controller had committed.
+	caughtUp time.Time
+	ended    bool // a disaster has begun, so the metadata log may no longer be the same one
 }
 
 // place is a segment of one controller's metadata log. decisions.places has the number of its bytes that were read.
@@ -41,6 +44,7 @@ type topicState struct {
 	name       string
 	kind       *topicKind
 	minISR     int
+	unclean    bool // unclean.leader.election.enable
 	deleted    bool
 	partitions map[int32]*partitionState
 }
@@ -56,13 +60,18 @@ type partitionState struct {
 	// joined has, for each replica, the start of the incarnation that last joined the ISR.
 	joined map[int32]time.Time
 	// uncleanIn are the leader epochs that began with an unclean election, or with a comparison of logs that had all
-	// lost data.
+	// lost data. The log start offset may move back then. They do not excuse the loss of a record.
 	uncleanIn []int32
 	leaders   map[int32]int32 // by leader epoch
 	aborted   []uint64        // ids of the records that some replica has had an abort marker for
 	evidence  []evidence
 	frontier  *evidence    // highest record acknowledged or consumed
 	dirs      []kafka.UUID // of the replicas
+	elections []election
+
+	// These are for checkRetention: the highest log start offset and end offset seen, and the bytes at each offset.
+	retainedFrom, seenEnd int64
+	sizes                 map[int64]int
 }
 
 func (p *partitionState) String() string { return fmt.Sprintf("%s-%d", p.topic.name, p.id) }
@@ -76,6 +85,10 @@ func newDecisions(w *world) *decisions {
 
 // follow replays the new records that any controller knows to be committed.
 func (d *decisions) follow() error {
+	if d.ended {
+		return nil
+	}
+	defer d.noteCaughtUp()
 	for _, h := range d.w.hosts[:d.w.controllers] {
 		n := h.node()
 		if n == nil || n.Quorum() == nil || n.Quorum().Status().HighWatermark <= d.next {
@@ -96,6 +109,17 @@ func (d *decisions) follow() error {
 		}
 	}
 	return nil
+}
+
+// noteCaughtUp advances caughtUp, unless committed records may be missing because no controller is active.
+func (d *decisions) noteCaughtUp() {
+	for _, h := range d.w.hosts[:d.w.controllers] {
+		if n := h.node(); n != nil && n.Quorum() != nil {
+			if s := n.Quorum().Status(); s.Active && s.HighWatermark == d.next {
+				d.caughtUp = time.Now()
+			}
+		}
+	}
 }
 
 func (d *decisions) read(disks *vfs.Mem, from place, end int64) error {
@@ -163,6 +187,9 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 		if t != nil && r.Name == "min.insync.replicas" {
 			t.minISR, _ = strconv.Atoi(*r.Value)
 		}
+		if t != nil && r.Name == "unclean.leader.election.enable" {
+			t.unclean = *r.Value == "true"
+		}
 		if t != nil && len(t.partitions) > 0 {
 			d.w.coverage.hit("admin: topic setting changed")
 		}
@@ -178,7 +205,7 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 		p := t.partitions[r.PartitionID]
 		if p == nil {
 			p = &partitionState{topic: t, id: r.PartitionID, leaders: map[int32]int32{}, leaderEpoch: -1}
-			p.joined = map[int32]time.Time{}
+			p.joined, p.sizes = map[int32]time.Time{}, map[int64]int{}
 			t.partitions[r.PartitionID] = p
 		}
 		p.replicas, p.isr, p.elr, p.lastKnown = r.Replicas, r.ISR, r.EligibleLeaderReplicas, r.LastKnownELR
@@ -244,10 +271,12 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 		d.w.coverage.hit("ISR changes")
 	}
 	if r.Leader != -2 {
+		outside := !slices.Contains(was.isr, r.Leader) && !slices.Contains(was.elr, r.Leader)
 		if r.Leader >= 0 {
 			d.w.coverage.hit("elections")
+			d.noteElection(&was, p, r.Leader, recovering && outside)
 		}
-		if r.Leader >= 0 && !slices.Contains(was.isr, r.Leader) && !slices.Contains(was.elr, r.Leader) {
+		if r.Leader >= 0 && outside {
 			switch {
 			case recovering && d.w.lossless:
 				return fmt.Errorf("%s: broker %d is elected uncleanly, although nothing was lost", p, r.Leader)

@@ -40,6 +40,19 @@ func (w *world) plan() []fault {
 		if n := p.rng.IntN(100); !w.lossless && (n == 0 || w.tiering && n < 3) {
 			p.divergeLogs()
 		}
+		if !w.lossless && p.down() == 0 && p.rng.IntN(25) == 0 {
+			p.cutPowerAfterShutdown(pick(p.rng, w.hosts...))
+		}
+		switch n := p.rng.IntN(100); {
+		case n < 2:
+			p.rollBack(pick(p.rng, w.hosts...))
+		case n < 5:
+			p.addPartition()
+		case n < 15 && w.damagedFiles:
+			p.damageFile()
+		case n >= 96 && w.tiering && w.lossless && w.has(manifestDamaged):
+			p.damageManifest()
+		}
 	}
 	return p.faults
 }
@@ -118,10 +131,53 @@ func (p *planner) next(h *host) {
 		}), "node %d, %d in 1000 for %s", h.id, perThousand, d)
 	case n < 94 && w.clockSteps:
 		by := pick(p.rng, p.upTo(15*time.Second)-4*time.Second, p.upTo(time.Minute))
-		p.add("clock step", running(h, func(l *process) { l.skew.Add(int64(by)) }), "node %d by %s", h.id, by)
+		p.add("clock step", running(h, func(l *process) { l.stepClock(by) }), "node %d by %s", h.id, by)
 	case n >= 94:
 		p.replaceDisks(h)
 	}
+}
+
+// addPartition gives the topic events its last partition, for which the clients are already waiting.
+func (p *planner) addPartition() {
+	k := p.kinds[events]
+	p.add("partition added", func() {
+		p.running.Go(func() {
+			c := p.newClient("partitions", 63)
+			defer c.close()
+			req := &kmsg.CreatePartitionsRequest{
+				TimeoutMillis: 3000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: k.name, Count: int32(k.partitions)}},
+			}
+			_, _ = c.request(p.load, c.anyNode(), 4*time.Second, req) // a later fault of this kind tries again
+		})
+	}, "to %s", k.name)
+}
+
+func (l *process) stepClock(by time.Duration) {
+	l.skew.Add(int64(by))
+	l.h.w.mu.Lock()
+	defer l.h.w.mu.Unlock()
+	l.h.w.clockStepped = time.Now()
+}
+
+// cutPowerAfterShutdown stops h cleanly, so that it flushes its logs and leaves the ISRs. Then all other hosts lose power,
+// and with it records that only h still has. All start again at about the same time.
+func (p *planner) cutPowerAfterShutdown(h *host) {
+	cutAfter, off := p.upTo(2*time.Second), p.upTo(4*time.Second)
+	for _, other := range p.hosts {
+		p.takeDown(other, cutAfter+off+2*time.Second)
+	}
+	p.add("power cut after a clean shutdown", func() {
+		p.running.Go(func() {
+			h.stop(cutAfter + off)
+			p.after(cutAfter, func() {
+				for _, other := range p.hosts {
+					if other != h {
+						other.crash(other.now(), vfs.LoseUnsynced, true, off)
+					}
+				}
+			})
+		})
+	}, "node %d stops, the others lose power %s later for %s", h.id, cutAfter, off)
 }
 
 // crash kills hosts, with or without their unsynced data.
@@ -172,7 +228,7 @@ func (p *planner) divergeLogs() {
 
 func (w *world) lagAll(by time.Duration) {
 	select {
-	case <-w.quiet:
+	case <-w.faulty.Done():
 		return
 	default:
 	}
@@ -188,14 +244,12 @@ func (p *planner) replaceDisks(h *host) {
 	} else if p.down() > 0 {
 		return
 	}
-	dirs, pause := []string{"/d1", "/d2", "/meta"}, p.takeDown(h, p.upTo(10*time.Second))
+	dirs, pause := allDirs, p.takeDown(h, p.upTo(10*time.Second))
 	if h.id <= p.controllers {
 		dirs = dirs[p.rng.IntN(2):2]
 	}
 	p.add("empty disk", running(h, func(l *process) {
-		if h.crash(l, vfs.LoseNothing, true, pause) {
-			h.wipe(dirs...)
-		}
+		h.crashFor(l, vfs.LoseNothing, true, pause, func() { h.wipe(dirs...) })
 	}), "node %d, %v, for %s", h.id, dirs, pause)
 }
 
@@ -264,7 +318,7 @@ func (w *world) ghost(h *host, was *process, epoch int64) {
 	var l *process
 	for l = h.now(); l == nil || l == was || !l.ready.Load(); l = h.now() {
 		select {
-		case <-w.quiet:
+		case <-w.faulty.Done():
 			return
 		case <-time.After(5 * time.Millisecond):
 		}

@@ -40,6 +40,9 @@ type host struct {
 	down    bool      // stopped on purpose; a restart is scheduled
 	loss    time.Time // last loss of unsynced data
 	wiped   time.Time // when a disk was replaced last
+	damaged []string  // the files that faults have damaged
+	// past has the earlier contents of the disks, by partition.
+	past map[string][]pastCopy
 }
 
 // process is one incarnation of a node.
@@ -121,7 +124,7 @@ func (h *host) start() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.down = false
-	if h.process != nil || h.w.over.Load() {
+	if h.process != nil || h.w.over.Load() || h.w.halted.Load() {
 		return
 	}
 	h.w.net.PowerOn(h.id)
@@ -138,6 +141,7 @@ func (h *host) start() {
 
 // operation returns the failure to inject into op, if any.
 func (l *process) operation(op vfs.Operation) *vfs.Failure {
+	l.saveBefore(op)
 	b := l.broken.Load()
 	if b == nil || !strings.Contains(op.Name, b.part) {
 		return nil
@@ -159,7 +163,7 @@ func (l *process) operation(op vfs.Operation) *vfs.Failure {
 func (l *process) run(c *config.Broker) {
 	h := l.h
 	defer close(l.ended)
-	logger := slog.New(h.w.lines.handler(h.id, l.number))
+	logger := slog.New(&lineHandler{l: h.w.lines, who: fmt.Sprintf("%s%d.%d", h.w.nodePrefix, h.id, l.number)})
 	n, err := node.Start(l.ctx, c, logger, node.Options{
 		FS: l.fault, Listen: l.net.Listen, Dial: l.net.Dial, Leader: l.leader, Follow: l.followed, Store: l.store(),
 		Now: func() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) },
@@ -177,7 +181,11 @@ func (l *process) run(c *config.Broker) {
 		if l.number > 200 { // restarts have no pause after healing, and would fill the memory
 			h.w.fail(fmt.Errorf("node %d keeps exiting: %w", h.id, err))
 		}
-		go h.crash(l, vfs.LoseNothing, false, time.Second)
+		go h.crashFor(l, vfs.LoseNothing, false, time.Second, func() {
+			if !l.ready.Load() && l.broken.Load() == nil {
+				h.replaceDamagedDisks()
+			}
+		})
 		<-l.ctx.Done()
 	}
 	h.mu.Lock()
@@ -192,31 +200,42 @@ func (l *process) run(c *config.Broker) {
 
 // crash kills a process, drops unsynced data according to loss, and restarts it after pause.
 func (h *host) crash(l *process, loss vfs.Loss, off bool, pause time.Duration) bool {
+	return h.crashFor(l, loss, off, pause, func() {})
+}
+
+// crashFor is like crash, and calls whileDown before the restart.
+func (h *host) crashFor(l *process, loss vfs.Loss, off bool, pause time.Duration, whileDown func()) bool {
 	h.mu.Lock()
 	if l == nil || h.process != l {
 		h.mu.Unlock()
 		return false
 	}
 	l.net.Disconnect(off)
-	h.disks = h.disks.CrashClone(loss, h.w.seed+uint64(h.lives)*7919)
-	if loss != vfs.LoseNothing {
-		h.loss = time.Now()
+	cut := func() { h.disks = h.disks.CrashClone(loss, h.w.seed+uint64(h.lives)*7919) }
+	if loss == vfs.LoseNothing {
+		cut()
+	} else {
+		h.destroyLocked(cut)
 	}
 	h.process = nil
 	h.down = true
 	h.mu.Unlock()
 	l.cancel()
+	whileDown()
 	h.w.after(pause, h.start)
 	return true
 }
 
 // stop shuts the process down cleanly and restarts it after pause.
-func (h *host) stop(pause time.Duration) {
+func (h *host) stop(pause time.Duration) { h.stopFor(pause, func() {}) }
+
+// stopFor is like stop, and calls whileDown before the restart. It returns false if the process could not be stopped.
+func (h *host) stopFor(pause time.Duration, whileDown func()) bool {
 	h.mu.Lock()
 	l := h.process
 	if l == nil || !l.ready.Load() || h.down {
 		h.mu.Unlock()
-		return
+		return false
 	}
 	h.down = true
 	l.stopping = make(chan struct{})
@@ -226,14 +245,16 @@ func (h *host) stop(pause time.Duration) {
 	h.mu.Lock()
 	if h.process != l {
 		h.mu.Unlock()
-		return // it crashed meanwhile
+		return false // it crashed meanwhile
 	}
 	l.net.Disconnect(false)
 	h.process = nil
 	h.mu.Unlock()
 	l.cancel()
 	<-l.ended
+	whileDown()
 	h.w.after(pause, h.start)
+	return true
 }
 
 // has reports whether a file or directory is on the machine's disks.
@@ -248,12 +269,19 @@ func (h *host) has(name string) bool {
 func (h *host) wipe(dirs ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, dir := range dirs {
-		if err := errors.Join(h.disks.RemoveAll(dir), h.disks.MkdirAll(dir, 0o755), h.disks.SyncDir("/")); err != nil {
-			panic(err)
+	h.destroyLocked(func() {
+		for _, dir := range dirs {
+			must(errors.Join(h.disks.RemoveAll(dir), h.disks.MkdirAll(dir, 0o755), h.disks.SyncDir("/")))
 		}
+	})
+	h.wiped = time.Now()
+}
+
+// must panics if an operation on simulated disks fails, which only a bug in the simulator can cause.
+func must(err error) {
+	if err != nil {
+		panic(err)
 	}
-	h.loss, h.wiped = time.Now(), time.Now()
 }
 
 // lost returns when the host last lost records. If flushed is set, only the loss of synced records counts.

@@ -69,9 +69,14 @@ func (c call) after(rule string, epoch int32, offset int64) {
 		w.failLocked(err)
 	}
 	// An epoch that the checker has not replayed may have begun with an unclean election.
-	if epoch > c.p.leaderEpoch || w.uncleanSince(c.p, min(v.low, epoch), c.p.leaderEpoch) || w.allLost(c.p, v) {
+	// A leader that an unclean election has deposed may still acknowledge records.
+	if epoch > c.p.leaderEpoch || c.p.chosenBetween(epoch, c.p.leaderEpoch) {
 		return
 	}
-	w.failLocked(fmt.Errorf("%s breaks %q: offset %d in epoch %d, after offset %d was %s in epoch %d", c.p, rule,
-		offset, epoch, v.offset, v.what, v.low))
+	objection := w.judgeLoss(c.p, v.record(), v.low)
+	if objection == nil {
+		return
+	}
+	w.failLocked(fmt.Errorf("%s breaks %q: offset %d in epoch %d, after offset %d was %s in epoch %d: %w", c.p,
+		rule, offset, epoch, v.offset, v.what, v.low, objection))
 }

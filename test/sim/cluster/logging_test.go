@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -44,10 +45,6 @@ func (l *lines) add(one line) {
 // logf adds a line from the simulator.
 func (l *lines) logf(format string, args ...any) {
 	l.add(line{who: "sim", text: fmt.Sprintf(format, args...)})
-}
-
-func (l *lines) handler(host, process int) slog.Handler {
-	return &lineHandler{l: l, who: fmt.Sprintf("n%d.%d", host, process)}
 }
 
 type lineHandler struct {
@@ -114,4 +111,38 @@ func (l *lines) dump() string {
 		b.WriteByte('\n')
 	}
 	return b.String()
+}
+
+// offsetRange is the offsets in [from, to).
+type offsetRange struct{ from, to int64 }
+
+// warnings returns the attributes of each warning or error that a node, but not a clone, has logged since a time.
+func (l *lines) warnings(since time.Time) (all []map[string]string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, one := range l.all {
+		if !strings.HasPrefix(one.who, "n") || one.record.Level < slog.LevelWarn || one.at.Before(since) {
+			continue
+		}
+		attrs := map[string]string{}
+		for _, a := range one.attrs {
+			attrs[a.Key] = a.Value.String()
+		}
+		one.record.Attrs(func(a slog.Attr) bool { attrs[a.Key] = a.Value.String(); return true })
+		all = append(all, attrs)
+	}
+	return all
+}
+
+// reportedRanges returns the offsets that warnings name, by partition.
+func (l *lines) reportedRanges() map[string][]offsetRange {
+	ranges := map[string][]offsetRange{}
+	for _, attrs := range l.warnings(l.began) {
+		// Events omit an offset of 0. A truncation goes from the higher offset to the lower one.
+		from, _ := strconv.ParseInt(attrs["from"], 10, 64)
+		to, _ := strconv.ParseInt(attrs["to"], 10, 64)
+		partition := attrs["topic"] + "-" + attrs["partition"]
+		ranges[partition] = append(ranges[partition], offsetRange{min(from, to), max(from, to)})
+	}
+	return ranges
 }

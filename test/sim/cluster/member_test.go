@@ -206,7 +206,6 @@ func (m *member) resume(ctx context.Context) bool {
 
 // check compares a fetched offset with the group's commits.
 func (m *member) check(partition int32, got oneCommit) {
-	unclean := m.w.uncleanOffsets()
 	m.groupCommits.mu.Lock()
 	defer m.groupCommits.mu.Unlock()
 	s := m.groupCommits.state[partition]
@@ -225,12 +224,11 @@ func (m *member) check(partition int32, got oneCommit) {
 	if !m.w.coordinates(m.commits.coord) {
 		return
 	}
-	if unclean != s.unclean || m.w.topicGone(m.topic) || m.w.offsetsLost(&s.there) {
-		s.last = nil
-		return
+	if err := m.w.judgeLostCommit(s); err != nil {
+		m.w.fail(fmt.Errorf("P9: member %s of group %s in generation %d was given %+v for %s-%d, committed was %+v: %w",
+			m.name, m.group, m.generation, got, m.kind.name, partition, *s.last, err))
 	}
-	m.w.fail(fmt.Errorf("P9: member %s of group %s in generation %d was given %+v for %s-%d, committed was %+v", m.name,
-		m.group, m.generation, got, m.kind.name, partition, *s.last))
+	s.last = nil
 }
 
 func (m *member) commit(ctx context.Context, partition int32) bool {
@@ -245,10 +243,11 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 		m.groupCommits.state[partition] = s
 	}
 	s.count++
-	one := &oneCommit{at.offset, at.epoch, fmt.Sprintf("%s-%d", m.name, s.count)}
+	one := &oneCommit{at.offset, at.epoch, commitText(m.name, partition, s.count)}
 	// Another member may fetch this commit before it is acknowledged.
 	s.unsure = append(s.unsure, one)
 	m.groupCommits.mu.Unlock()
+	since := m.w.offsetsEpochAt(m.commits.coord)
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation, req.MemberID = m.group, m.generation, m.id
 	rp := kmsg.NewOffsetCommitRequestTopicPartition()
@@ -269,11 +268,9 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	if !m.goesOn(r.Topics[0].Partitions[0].ErrorCode) {
 		return false
 	}
-	unclean := m.w.uncleanOffsets()
-	_, there := m.w.offsets()
 	m.groupCommits.mu.Lock()
 	defer m.groupCommits.mu.Unlock()
-	s.last, s.unclean, s.there = one, unclean, there
+	s.last, s.epoch = one, since
 	m.w.coverage.hit("offsets: committed")
 	return true
 }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
@@ -25,10 +26,37 @@ type scenario struct {
 	// classicMembers is the percentage of Go consumers that use the classic protocol, or -1 without such consumers.
 	classicMembers int
 
+	// damagedFiles lets faults damage the files of the fragile host. disaster is empty, or follows the other faults.
+	damagedFiles bool
+	disaster     string
+
 	faultInterval time.Duration // mean
 	segmentBytes  int
 	settings      []string // override those of nodeConfig
 }
+
+// The names of the disasters, and of other faults that FAULTS can add.
+const (
+	allRolledBack   = "rollback"
+	cloned          = "clone"
+	restored        = "restore"
+	quorumLost      = "quorum-loss"
+	objectDamaged   = "object"
+	fileDamaged     = "file"
+	manifestDamaged = "manifest"
+	voterRolledBack = "voter-rollback"
+)
+
+// unfinishedFaults are left out unless FAULTS names them, because some seeds fail with them. docs/design/testing.md says
+// why.
+var unfinishedFaults = []string{allRolledBack, cloned, objectDamaged, fileDamaged, manifestDamaged, voterRolledBack}
+
+// has reports whether a fault may be injected.
+func (scenario) has(fault string) bool {
+	return !slices.Contains(unfinishedFaults, fault) || slices.Contains(optionalFaults(), fault)
+}
+
+const orphanCheckInterval = 40 * time.Second
 
 // extremes are the settings of which each seed picks about a quarter.
 var extremes = [][]string{
@@ -78,12 +106,12 @@ func newScenario(seed uint64) scenario {
 	add(s.classicMembers >= 0, "group.consumer.session.timeout.ms=10000", "group.consumer.min.session.timeout.ms=10000",
 		"group.consumer.heartbeat.interval.ms=2000", "group.consumer.min.heartbeat.interval.ms=2000")
 	add(s.secured, securedControllers...)
-	add(s.bitRot, fmt.Sprint("log.scrub.interval.ms=", scrubInterval.Milliseconds()))
 	add(s.flushed, "log.flush.interval.messages=1")
 	add(s.compaction, "log.cleaner.enable=true", "log.cleaner.backoff.ms=2000", "log.cleaner.min.cleanable.ratio=0",
 		"log.cleaner.dedupe.buffer.size=65536", "log.cleaner.delete.retention.ms=1000")
 	add(s.tiering, "remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket",
-		"remote.log.manager.task.interval.ms=2000", "remote.log.manager.orphan.check.interval.ms=40000",
+		"remote.log.manager.task.interval.ms=2000",
+		fmt.Sprint("remote.log.manager.orphan.check.interval.ms=", orphanCheckInterval.Milliseconds()),
 		"remote.log.index.file.cache.total.size.bytes=500000",
 		fmt.Sprint("follower.fetch.last.tiered.offset.enable=", chance(50)),
 		fmt.Sprint("log.local.retention.bytes=", pick(rng, 0, 1000, 2000)))
@@ -92,6 +120,15 @@ func newScenario(seed uint64) scenario {
 	}
 	s.shareGroups = chance(60)
 	add(s.shareGroups, shareSettings...)
+	s.damagedFiles = chance(50) && s.lossless && s.has(fileDamaged)
+	add(s.bitRot || s.damagedFiles, fmt.Sprint("log.scrub.interval.ms=", scrubInterval.Milliseconds()))
+	disaster := pick(rng, "", "", "", allRolledBack, quorumLost)
+	if s.tiering {
+		disaster = pick(rng, allRolledBack, allRolledBack, cloned, restored, quorumLost, objectDamaged)
+	}
+	if s.lossless && s.has(disaster) {
+		s.disaster = disaster
+	}
 	return s
 }
 
@@ -117,6 +154,7 @@ func (s scenario) countFeatures(c *coverage) {
 type topicKind struct {
 	name       string
 	partitions int
+	added      int // how many of the partitions are added during the faults
 	replicas   int
 	minISR     int
 	unclean    bool
@@ -151,7 +189,7 @@ func (s scenario) topics() []*topicKind {
 	}
 	kinds := []*topicKind{
 		orders:  {name: "orders", partitions: 2, replicas: 3, minISR: 2},
-		events:  {name: "events", partitions: 2, replicas: 3, minISR: weakMinISR, unclean: !s.lossless},
+		events:  {name: "events", partitions: 3, added: 1, replicas: 3, minISR: weakMinISR, unclean: !s.lossless},
 		ledger:  {name: "ledger", partitions: 1, replicas: 3, minISR: 2, flush: true},
 		scratch: {name: "scratch", partitions: 1, replicas: 2, minISR: weakMinISR, volatile: true},
 	}

@@ -251,7 +251,7 @@ func (q *queue) delivered(
 			}
 		}
 	}
-	if err != nil {
+	if err != nil && !q.w.flipped(fmt.Sprint(tp.topic, "-", tp.partition), err) {
 		q.w.fail(fmt.Errorf("%s fetches %v from node %d: %w", d.member, tp, d.node, err))
 	}
 	return held, types

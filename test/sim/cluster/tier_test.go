@@ -23,10 +23,13 @@ import (
 // (B-125, B-140). world.mu guards it.
 type remoteTier struct {
 	w      *world
+	disk   *vfs.Mem
 	bucket tier.Bucket // without faults
 	rng    *rand.Rand
 	faults map[int]*storeFault // by host
 	logs   map[*partitionState]*remoteLog
+	// outages has every fault so far.
+	outages []storeOutage
 }
 
 // remoteLog is the committed manifest of one partition.
@@ -35,7 +38,9 @@ type remoteLog struct {
 	referenced map[string]bool
 	highest    int64        // the highest end ever
 	lost       []tier.Entry // every lost range ever
-	truncated  bool
+	damaged    bool         // a fault has damaged the manifest since it was written
+	// records has what each offset has held, oldest first.
+	records map[int64][]*storedRecord
 }
 
 // storeFault affects a share of one host's requests.
@@ -61,7 +66,7 @@ func newRemoteTier(w *world) *remoteTier {
 		panic(err)
 	}
 	return &remoteTier{
-		w: w, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
+		w: w, disk: disk, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
 		rng: rand.New(rand.NewPCG(w.seed, 0x7132)), faults: map[int]*storeFault{},
 		logs: map[*partitionState]*remoteLog{},
 	}
@@ -72,6 +77,7 @@ func (r *remoteTier) setFault(host int, f *storeFault, d time.Duration) {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	r.faults[host] = f
+	r.outages = append(r.outages, storeOutage{host, time.Now(), time.Now().Add(d)})
 	r.w.after(d, func() {
 		r.w.mu.Lock()
 		defer r.w.mu.Unlock()
@@ -122,13 +128,13 @@ func (r *remoteTier) electStaleReplicas() {
 // during calls f and waits for d, unless faults have ended.
 func (r *remoteTier) during(d time.Duration, f func()) bool {
 	select {
-	case <-r.w.quiet:
+	case <-r.w.faulty.Done():
 		return false
 	default:
 	}
 	f()
 	select {
-	case <-r.w.quiet:
+	case <-r.w.faulty.Done():
 	case <-time.After(d):
 	}
 	return true
@@ -295,7 +301,7 @@ func (r *remoteTier) list(prefix string) (all []tier.Object) {
 func (r *remoteTier) partitionOf(key string) *partitionState {
 	parts := strings.Split(key, "/")
 	id, err := kafka.ParseUUID(parts[1])
-	if err != nil {
+	if err != nil || r.w.decided.ended {
 		return nil
 	}
 	if err := r.w.decided.follow(); err != nil {
@@ -309,7 +315,7 @@ func (r *remoteTier) partitionOf(key string) *partitionState {
 
 func (r *remoteTier) log(p *partitionState) *remoteLog {
 	if r.logs[p] == nil {
-		r.logs[p] = &remoteLog{manifest: &tier.Manifest{}}
+		r.logs[p] = &remoteLog{manifest: &tier.Manifest{}, records: map[int64][]*storedRecord{}}
 	}
 	return r.logs[p]
 }
@@ -331,13 +337,13 @@ func (r *remoteTier) committed(p *partitionState) error {
 		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
 	}
 	if m.End() < old.End() && old.End() > old.LogStart {
-		l.truncated = true
 		r.w.coverage.hit("tier: truncations")
 		r.w.lines.logf("the remote log of %s is truncated from %d to %d", p, old.End(), m.End())
-		if err := r.mayTruncate(p, old, m); err != nil {
+		if err := r.giveUp(p, m.End(), old.End()); err != nil {
 			return err
 		}
 	}
+	l.forgetRecords(false, func(offset int64) bool { return offset < m.LogStart })
 	for _, page := range m.Pages {
 		l.referenced[page.Object] = true
 	}
@@ -346,8 +352,9 @@ func (r *remoteTier) committed(p *partitionState) error {
 		switch {
 		case e.Lost() && !slices.Contains(l.lost, e):
 			r.w.coverage.hit("tier: lost ranges")
-			if l.lost = append(l.lost, e); r.w.lossless || !l.truncated && len(p.uncleanIn) == 0 && r.w.eligible {
-				return fmt.Errorf("offsets %d to %d are lost without an unclean election", e.Start, e.End)
+			l.lost = append(l.lost, e)
+			if err := r.giveUp(p, e.Start, e.End); err != nil {
+				return err
 			}
 		case !e.Lost() && !before[e.Object]:
 			r.w.coverage.hit("tier: uploads")
@@ -359,16 +366,30 @@ func (r *remoteTier) committed(p *partitionState) error {
 	return nil
 }
 
-// mayTruncate checks that uploaded records are removed only after a loss, and never by a leader that had none.
-func (r *remoteTier) mayTruncate(p *partitionState, old, m *tier.Manifest) error {
-	if m.End() == 0 && old.End() > 200 && old.LogStart == 0 {
-		return fmt.Errorf("all %d uploaded records are removed", old.End())
+// giveUp checks that the remote log may lose the uploaded records in [from, to).
+func (r *remoteTier) giveUp(p *partitionState, from, to int64) error {
+	l := r.log(p)
+	if r.w.lossless {
+		return fmt.Errorf("offsets %d to %d are given up, although the faults of this seed allow no loss", from, to)
 	}
-	last := old.Epochs[len(old.Epochs)-1].Epoch
-	lostData := slices.ContainsFunc(r.w.hosts, func(h *host) bool { return !h.lost(p.topic.kind.flush).IsZero() })
-	if r.w.lossless || !p.uncleanBetween(last, m.Owner.LeaderEpoch) && !lostData {
-		return fmt.Errorf("the end moves back from %d to %d after clean elections", old.End(), m.End())
+	for offset := max(from, l.manifest.LogStart); offset < to; offset++ {
+		versions := l.records[offset]
+		if len(versions) == 0 || !versions[len(versions)-1].until.IsZero() {
+			continue
+		}
+		last := versions[len(versions)-1]
+		record := sought{offset: offset, id: last.id}
+		// A producer's retry may have written the same record at the same offset in another leader epoch.
+		if leader := p.leaders[l.manifest.Owner.LeaderEpoch]; leader > 0 {
+			if _, present := r.w.hosts[leader-1].pastOf(p); present.has(record) {
+				continue
+			}
+		}
+		if err := r.w.judgeLoss(p, record, last.epoch); err != nil {
+			return fmt.Errorf("uploaded record %x at offset %d is given up: %w", last.id, offset, err)
+		}
 	}
+	l.forgetRecords(true, func(offset int64) bool { return from <= offset && offset < to })
 	return nil
 }
 
@@ -388,12 +409,18 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 	if err == nil && (int64(len(found)) != e.End-e.Start || found[0].offset != e.Start) {
 		return fmt.Errorf("%s has %d records for offsets %d to %d", e.Object, len(found), e.Start, e.End)
 	}
+	l := r.log(p)
+	l.forgetRecords(false, func(offset int64) bool { return e.Start <= offset && offset < e.End })
+	for _, one := range found {
+		l.records[one.offset] = append(l.records[one.offset], &storedRecord{id: one.id, epoch: one.epoch, from: time.Now()})
+	}
 	return err
 }
 
 // records returns the records of raw from an offset on, after comparing them with those of the replicas (P4).
 func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found []entry, err error) {
 	err = readBatches(raw, true, func(b *readBatch) error {
+		p.noteSize(b)
 		for _, rec := range b.records {
 			if old, seen := r.w.checker.truth[recordKey{p, rec.offset, b.epoch}]; seen && old.id != rec.id {
 				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.offset, b.epoch,

@@ -36,10 +36,13 @@ type world struct {
 	readers     *readers // nil without Go consumers
 	queue       *queue   // nil without share groups
 	coverage    *coverage
-	remote      *remoteTier   // nil unless the topics are tiered
-	quiet       chan struct{} // closed when faults end, to trigger pending repairs
+	remote      *remoteTier     // nil unless the topics are tiered
+	faulty      context.Context // done when faults end, to trigger pending repairs
+	endFaults   context.CancelFunc
 	running     sync.WaitGroup
 	over        atomic.Bool // no process is started any more
+	halted      atomic.Bool // no process is started until a disaster resumes
+	nodePrefix  string      // of the nodes' names in the trace
 	load        context.Context
 	endLoad     context.CancelFunc
 
@@ -49,6 +52,10 @@ type world struct {
 	abandoned map[uint64]bool // records that their producers gave up
 	// deletions has the DeleteRecords requests, by name, since the request has no topic ID.
 	deletions map[topicPartition][]*deletion
+	// uncleanRequests has the time at which the operator last requested an unclean election.
+	uncleanRequests map[topicPartition]time.Time
+	clockStepped    time.Time
+	losses          []loss
 }
 
 const hostCount = 4
@@ -56,13 +63,15 @@ const hostCount = 4
 func newWorld(s scenario) *world {
 	w := &world{
 		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
-		history: &history{writes: map[uint64]*write{}}, quiet: make(chan struct{}), ordered: map[uint64]bool{},
+		history: &history{writes: map[uint64]*write{}}, nodePrefix: "n", ordered: map[uint64]bool{},
 		abandoned: map[uint64]bool{}, deletions: map[topicPartition][]*deletion{},
+		uncleanRequests: map[topicPartition]time.Time{},
 	}
 	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
+	w.faulty, w.endFaults = context.WithCancel(context.Background())
 	w.load, w.endLoad = context.WithCancel(context.Background())
 	for id := 1; id <= hostCount; id++ {
-		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem()})
+		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem(), past: map[string][]pastCopy{}})
 	}
 	if s.voterChanges {
 		w.controllers = hostCount
@@ -134,7 +143,7 @@ func (w *world) after(d time.Duration, f func()) {
 		defer timer.Stop()
 		select {
 		case <-timer.C:
-		case <-w.quiet:
+		case <-w.faulty.Done():
 		}
 		f()
 	})
@@ -181,7 +190,7 @@ func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32,
 	for i, id := range ids {
 		p.evidence = append(p.evidence, evidence{
 			offset: base + int64(i), id: id, low: since, high: p.leaderEpoch, what: "acknowledged by all in sync",
-			judgedIn: -1, isr: p.replicas, at: time.Now().Add(-time.Minute),
+			judgedIn: -1,
 		})
 	}
 }
@@ -202,7 +211,7 @@ func (w *world) written(node int, topic kafka.UUID, partition int32, base int64,
 			if r.offset >= base && r.offset < base+int64(len(ids)) && r.id == ids[r.offset-base] {
 				found = append(found, evidence{
 					offset: r.offset, id: r.id, low: b.epoch, high: role.LeaderEpoch,
-					what: "acknowledged by all in sync", judgedIn: -1, isr: role.ISR, at: b.written,
+					what: "acknowledged by all in sync", judgedIn: -1,
 				})
 			}
 		}
@@ -248,77 +257,38 @@ func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderA
 	return core.LeaderAndISR{LeaderEpoch: core.NoEpoch}
 }
 
-// allLost reports whether every ISR member has lost unsynced data since v. Without eligible leader replicas the last
-// ISR member is re-elected regardless, so a loss on any later leader suffices.
-func (w *world) allLost(p *partitionState, v *evidence) bool {
-	if w.lossless {
-		return false
-	}
-	flushed := p.topic.kind != nil && p.topic.kind.flush
-	if !w.eligible {
-		for epoch, leader := range p.leaders {
-			if epoch > v.low && leader > 0 && w.hosts[leader-1].lost(flushed).After(v.at) {
-				return true
-			}
-		}
-	}
-	for _, id := range v.isr {
-		if !w.hosts[id-1].lost(flushed).After(v.at) {
-			return false
-		}
-	}
-	return len(v.isr) > 0
-}
-
-// uncleanSince reports whether an unclean election in the epochs (from, to] excuses a loss.
-func (w *world) uncleanSince(p *partitionState, from, to int32) bool {
-	return !w.lossless && p.uncleanBetween(from, to)
-}
-
-// uncleanOffsets counts the unclean elections of the offsets topic that excuse a loss.
-func (w *world) uncleanOffsets() (n int) {
+// offsets returns the partition that holds the groups' offsets.
+func (w *world) offsets() *partitionState {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := w.decided.follow(); err != nil {
 		w.failLocked(err)
 	}
-	for _, t := range w.decided.topics {
-		if t.name == offsetsTopic && !w.lossless {
-			for _, p := range t.partitions {
-				n += len(p.uncleanIn)
-			}
-		}
-	}
-	return n
+	return w.decided.names[offsetsTopic].partitions[0]
 }
 
-// offsets returns the partition that holds the groups' offsets, and evidence of what is written there now.
-func (w *world) offsets() (p *partitionState, now evidence) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, t := range w.decided.topics {
-		if p := t.partitions[0]; t.name == offsetsTopic && p != nil {
-			return p, evidence{isr: p.isr, at: time.Now().Add(-5 * time.Second), low: p.leaderEpoch} // commit timeout
-		}
-	}
-	return nil, now
+// offsetsEpochAt returns the leader epoch in which a node coordinates the groups. A commit that is sent now is written
+// in that epoch or a later one.
+func (w *world) offsetsEpochAt(node int) int32 {
+	p := w.offsets()
+	return w.roleAt(node, p.topic.id, p.id).LeaderEpoch
 }
 
 // coordinates reports whether the metadata log names node as the group coordinator. As in Kafka, a deposed coordinator
 // serves stale offsets until it learns of the change.
 func (w *world) coordinates(node int) bool {
-	p, _ := w.offsets()
+	p := w.offsets()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return p != nil && int(p.leader) == node
+	return int(p.leader) == node
 }
 
-// offsetsLost is like allLost, for the records of the offsets topic.
-func (w *world) offsetsLost(v *evidence) bool {
-	p, _ := w.offsets()
+// judgeLostCommit is judgeLoss for an acknowledged offset commit.
+func (w *world) judgeLostCommit(c *committed) error {
+	p := w.offsets()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return p != nil && w.allLost(p, v)
+	return w.judgeLoss(p, sought{offset: -1, text: c.last.text}, c.epoch)
 }
 
 func (w *world) topicGone(id kafka.UUID) bool {
@@ -362,6 +332,9 @@ func (w *world) run() {
 	w.heal()
 	time.Sleep(15 * time.Second)
 	w.endLoad()
+	if w.damagedFiles {
+		time.Sleep(2 * scrubInterval)
+	}
 	if !w.converge(w.readers) {
 		return
 	}
@@ -392,6 +365,14 @@ func (w *world) run() {
 		}
 	}
 	w.checkFinal()
+	if err := w.checkReports(); err != nil {
+		w.fail(err)
+	}
+	if w.disaster != "" && w.failure() == nil {
+		if err := w.runDisaster(); err != nil {
+			w.fail(err)
+		}
+	}
 }
 
 func (w *world) check(whole bool) {
@@ -408,13 +389,20 @@ func (w *world) check(whole bool) {
 	}
 }
 
+// format formats the first voter of a dynamic quorum. All other nodes format themselves.
+func (w *world) format() error {
+	if !w.voterChanges {
+		return nil
+	}
+	o := node.FormatOptions{MetadataVersion: metadata.LevelLatest, Standalone: true, FS: w.hosts[0].disks}
+	_, _, err := node.Format(w.nodeConfig(1), o)
+	return err
+}
+
 // prepare starts the cluster, creates the topics and sets the feature levels.
 func (w *world) prepare() error {
-	if w.voterChanges {
-		o := node.FormatOptions{MetadataVersion: metadata.LevelLatest, Standalone: true, FS: w.hosts[0].disks}
-		if _, _, err := node.Format(w.nodeConfig(1), o); err != nil {
-			return err
-		}
+	if err := w.format(); err != nil {
+		return err
 	}
 	for _, h := range w.hosts {
 		h.start()
@@ -468,7 +456,7 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis = 3000
 	t := kmsg.NewCreateTopicsRequestTopic()
-	t.Topic, t.NumPartitions, t.ReplicationFactor = k.name, int32(k.partitions), int16(k.replicas)
+	t.Topic, t.NumPartitions, t.ReplicationFactor = k.name, int32(k.partitions-k.added), int16(k.replicas)
 	set := func(name, value string) {
 		one := kmsg.NewCreateTopicsRequestTopicConfig()
 		one.Name, one.Value = name, &value
@@ -483,7 +471,7 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 		set("remote.storage.enable", "true")
 		set("segment.ms", "20000")
 		if k.flush {
-			set("retention.bytes", "8000")
+			set("retention.bytes", fmt.Sprint(retentionBytes))
 		}
 	}
 	if k.unclean {
@@ -560,7 +548,7 @@ func (w *world) startClients() {
 // heal ends all faults.
 func (w *world) heal() {
 	w.lines.logf("healing")
-	close(w.quiet)
+	w.endFaults()
 	for _, h := range w.hosts {
 		w.net.Delay(h.id, 0)
 		if l := h.now(); l != nil {
@@ -597,11 +585,23 @@ func (w *world) converge(group *readers) bool {
 	return false
 }
 
-// notConverged returns why the cluster has not converged, or "".
-func (w *world) notConverged() string {
+func (w *world) nodesReady() error {
 	for _, h := range w.hosts {
 		if l := h.now(); l == nil || !l.ready.Load() {
-			return fmt.Sprintf("node %d is not ready", h.id)
+			return fmt.Errorf("node %d is not ready", h.id)
+		}
+	}
+	return nil
+}
+
+// notConverged returns why the cluster has not converged, or "".
+func (w *world) notConverged() string {
+	if err := w.nodesReady(); err != nil {
+		return err.Error()
+	}
+	for _, h := range w.hosts {
+		if n := h.node().Replicas().ScrubStats().Damaged; n > 0 {
+			return fmt.Sprintf("node %d has not repaired %d damaged segments", h.id, n)
 		}
 	}
 	for _, t := range w.decided.topics {
@@ -677,20 +677,30 @@ func (w *world) checkFinal() {
 					w.fail(fmt.Errorf("final check: %s differs between brokers %d and %d", p, first.l.h.id, id))
 				}
 			}
-			for i := range p.evidence {
-				v := &p.evidence[i]
-				if e, ok := first.at(v.offset); (!ok || e.id != v.id) && v.offset >= first.start &&
-					!w.uncleanSince(p, v.low, p.leaderEpoch) && !w.allLost(p, v) &&
-					!w.remote.skips(t.id, p.id, v.offset) {
-					w.fail(fmt.Errorf("final check: %s: offset %d, %s in epoch %d, is not there", p, v.offset, v.what,
-						v.low))
-				}
+			if err := w.checkEvidence(p, first); err != nil {
+				w.fail(err)
 			}
 			if t.kind != nil {
 				w.once(p, first)
 			}
 		}
 	}
+}
+
+// checkEvidence checks that the final log has every committed record whose loss the oracle does not accept.
+func (w *world) checkEvidence(p *partitionState, m *mirror) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, v := range p.evidence {
+		if e, ok := m.at(v.offset); v.offset < m.start || ok && e.id == v.id {
+			continue
+		}
+		if err := w.judgeLoss(p, v.record(), v.low); err != nil {
+			return fmt.Errorf("final check: %s: offset %d, %s in epoch %d, is not there: %w", p, v.offset, v.what, v.low,
+				err)
+		}
+	}
+	return nil
 }
 
 // once checks that no record is there twice, and that those of an idempotent producer are in their order. A batch that
@@ -725,11 +735,15 @@ func (w *world) once(p *partitionState, m *mirror) {
 func (w *world) end() {
 	w.endLoad()
 	w.readers.close()
-	select {
-	case <-w.quiet:
-	default:
-		close(w.quiet)
-	}
+	w.stopNodes()
+	time.Sleep(time.Minute) // timers of closed clients expire
+	writes, checksum := w.net.Traffic()
+	w.lines.logf("%d network writes, with checksum %08x", writes, checksum)
+}
+
+// stopNodes ends all faults and processes, and waits for them.
+func (w *world) stopNodes() {
+	w.endFaults()
 	time.Sleep(time.Second)
 	w.over.Store(true)
 	for _, h := range w.hosts {
@@ -741,7 +755,4 @@ func (w *world) end() {
 		}
 	}
 	w.running.Wait()
-	time.Sleep(time.Minute) // timers of closed clients expire
-	writes, checksum := w.net.Traffic()
-	w.lines.logf("%d network writes, with checksum %08x", writes, checksum)
 }

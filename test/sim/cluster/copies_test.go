@@ -1,0 +1,227 @@
+package cluster
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// This file tracks what every disk holds, and held at any earlier time. It reads the files itself, and never asks a
+// node. Appends only add to a log, so it saves a log just before a node or a fault removes something from it.
+
+var logDirs = []string{"/d1", "/d2"}
+
+// sought identifies a record.
+type sought struct {
+	offset int64 // -1 if unknown
+	id     uint64
+	text   string // if set, the record is the one whose value contains it
+}
+
+func (s sought) matches(r readRecord) bool {
+	if s.text != "" {
+		return bytes.Contains(r.value, []byte(s.text))
+	}
+	return r.offset == s.offset && r.id == s.id
+}
+
+// diskLog is the content of a partition's directory.
+type diskLog struct {
+	start         int64 // the base offset of the first segment
+	segments      [][]byte
+	highWatermark int64 // from the checkpoint
+}
+
+// diskCopy is what a host has of a partition: a log, or two during a move between its directories.
+type diskCopy []diskLog
+
+// pastCopy is a diskCopy that a node or a fault has changed since.
+type pastCopy struct {
+	until   time.Time
+	before  diskCopy
+	byFault bool
+	after   diskCopy // what the fault has left
+}
+
+// readCopy reads a partition, named as in orders-0.
+func readCopy(disks *vfs.Mem, partition string) (c diskCopy) {
+	for _, dir := range logDirs {
+		entries, err := disks.ReadDir(path.Join(dir, partition))
+		if err != nil {
+			continue
+		}
+		l := diskLog{highWatermark: checkpointed(disks, dir, partition)}
+		for _, e := range entries {
+			base, isSegment := strings.CutSuffix(e.Name(), ".log")
+			if !isSegment {
+				continue
+			}
+			raw, err := vfs.ReadFile(disks, path.Join(dir, partition, e.Name()))
+			if err != nil {
+				continue // removed meanwhile
+			}
+			if len(l.segments) == 0 {
+				l.start, _ = strconv.ParseInt(base, 10, 64)
+			}
+			l.segments = append(l.segments, raw)
+		}
+		c = append(c, l)
+	}
+	return c
+}
+
+// checkpointed returns a partition's high watermark in the checkpoint of a log directory, or 0.
+func checkpointed(disks *vfs.Mem, dir, partition string) int64 {
+	text, _ := vfs.ReadFile(disks, dir+"/replication-offset-checkpoint") // a missing file has no entries
+	dash := strings.LastIndexByte(partition, '-')
+	_, rest, _ := bytes.Cut(text, fmt.Appendf(nil, "\n%s %s ", partition[:dash], partition[dash+1:]))
+	number, _, _ := bytes.Cut(rest, []byte("\n"))
+	offset, _ := strconv.ParseInt(string(number), 10, 64)
+	return offset
+}
+
+var errFound = errors.New("found")
+
+// has reports whether the record is in the intact start of the log. What follows a torn write or a gap is useless to a
+// replica, whose log must be a prefix of its leader's (P8). Only internal topics are searched by text, and they are
+// compacted, so they may have gaps.
+func (l diskLog) has(s sought) bool {
+	next := int64(-1)
+	for _, raw := range l.segments {
+		err := readBatches(raw, s.text == "", func(b *readBatch) error {
+			if next >= 0 && b.base != next && s.text == "" {
+				return errEnough
+			}
+			next = b.last + 1
+			if slices.ContainsFunc(b.records, s.matches) {
+				return errFound
+			}
+			return nil
+		})
+		if err != nil {
+			return errors.Is(err, errFound)
+		}
+	}
+	return false
+}
+
+func (c diskCopy) has(s sought) bool {
+	return slices.ContainsFunc(c, func(l diskLog) bool { return l.has(s) })
+}
+
+// lacks reports whether the record belongs in the local log and is not there. Earlier ones are in the remote tier.
+func (c diskCopy) lacks(s sought) bool {
+	movedOn := slices.ContainsFunc(c, func(l diskLog) bool { return s.offset >= 0 && l.start > s.offset })
+	return !movedOn && !c.has(s)
+}
+
+// knownCommitted reports whether the copy has the record, and a checkpoint that shows it as committed.
+func (c diskCopy) knownCommitted(s sought) bool {
+	return slices.ContainsFunc(c, func(l diskLog) bool { return l.highWatermark > s.offset && l.has(s) })
+}
+
+// partitionsOn returns the names of the partition directories.
+func partitionsOn(disks *vfs.Mem) (names []string) {
+	for _, dir := range logDirs {
+		entries, _ := disks.ReadDir(dir) // a missing directory has none
+		for _, e := range entries {
+			if e.IsDir() && isPartition(e.Name()) && !slices.Contains(names, e.Name()) {
+				names = append(names, e.Name())
+			}
+		}
+	}
+	return names
+}
+
+// isPartition reports whether a directory's name is that of a live replica, and not of a future or deleted one.
+func isPartition(name string) bool {
+	dash := strings.LastIndexByte(name, '-')
+	_, err := strconv.Atoi(name[dash+1:])
+	return dash > 0 && err == nil && !strings.Contains(name, ".")
+}
+
+// saveBefore saves the log from which a file operation of the process may remove records.
+func (l *process) saveBefore(op vfs.Operation) {
+	if op.Kind != vfs.OpTruncate && op.Kind != vfs.OpRename && op.Kind != vfs.OpRemove {
+		return
+	}
+	for _, name := range []string{op.Name, op.To} {
+		parts := strings.Split(name, "/") // "", the log directory, the partition, and perhaps a file
+		holdsRecords := len(parts) == 3 || len(parts) == 4 && strings.HasSuffix(name, ".log")
+		if holdsRecords && slices.Contains(logDirs, "/"+parts[1]) && isPartition(parts[2]) {
+			l.h.save(l, parts[2])
+		}
+	}
+}
+
+func (h *host) save(l *process, partition string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	past := h.past[partition]
+	// One change of a log takes many file operations, and no virtual time.
+	saved := len(past) > 0 && past[len(past)-1].until.Equal(time.Now())
+	if h.process == l && !saved {
+		h.past[partition] = append(past, pastCopy{until: time.Now(), before: readCopy(h.disks, partition)})
+	}
+}
+
+// destroyLocked applies a fault that may destroy records on the disks. The caller holds h.mu.
+func (h *host) destroyLocked(fault func()) {
+	partitions := partitionsOn(h.disks)
+	before := make([]diskCopy, len(partitions))
+	for i, name := range partitions {
+		before[i] = readCopy(h.disks, name)
+	}
+	fault()
+	for i, name := range partitions {
+		h.past[name] = append(h.past[name],
+			pastCopy{until: time.Now(), before: before[i], byFault: true, after: readCopy(h.disks, name)})
+	}
+	h.loss = time.Now()
+}
+
+// pastOf returns the saved copies of a partition, oldest first, and the present one.
+func (h *host) pastOf(p *partitionState) (past []pastCopy, present diskCopy) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.past[p.String()], readCopy(h.disks, p.String())
+}
+
+// copiesDuring returns the copy that the host had at from, and what each fault until to has left of it.
+func (h *host) copiesDuring(p *partitionState, from, to time.Time) []diskCopy {
+	past, present := h.pastOf(p)
+	first := slices.IndexFunc(past, func(c pastCopy) bool { return !c.until.Before(from) })
+	if first < 0 {
+		return []diskCopy{present}
+	}
+	copies := []diskCopy{past[first].before}
+	for _, c := range past[first:] {
+		if c.byFault && !c.until.After(to) {
+			copies = append(copies, c.after)
+		}
+	}
+	return copies
+}
+
+// heldDuring reports whether the host had the record at from, and no fault destroyed it until to.
+func (h *host) heldDuring(p *partitionState, s sought, from, to time.Time) bool {
+	return !slices.ContainsFunc(h.copiesDuring(p, from, to), func(c diskCopy) bool { return !c.has(s) })
+}
+
+// destroyedAt returns when a fault last destroyed the host's copy of a record, or zero.
+func (h *host) destroyedAt(p *partitionState, s sought) time.Time {
+	past, _ := h.pastOf(p)
+	for _, c := range slices.Backward(past) {
+		if c.byFault && c.before.has(s) && !c.after.has(s) {
+			return c.until
+		}
+	}
+	return time.Time{}
+}

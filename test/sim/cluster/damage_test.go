@@ -1,0 +1,264 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/tier"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// This file has the faults that change stored data behind a node's back.
+
+var allDirs = []string{"/d1", "/d2", "/meta"}
+
+// The ways in which a file, a directory or an object is damaged.
+const removed, emptied, changed = "removed", "emptied", "changed"
+
+var damages = []string{removed, emptied, changed}
+
+// snapshot returns a copy of the disks, as a volume snapshot takes it.
+func (h *host) snapshot() *vfs.Mem {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.disks.CrashClone(vfs.LoseNothing, 0)
+}
+
+// putBack replaces the disks of a host that is down.
+func (h *host) putBack(disks *vfs.Mem) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.destroyLocked(func() { h.disks = disks })
+	h.wiped = time.Now()
+}
+
+// rollBack takes a snapshot of a host, running or after a clean shutdown, and later puts it back.
+func (p *planner) rollBack(h *host) {
+	if p.lossless {
+		h = p.hosts[p.fragile-1]
+	}
+	clean, age, pause := p.rng.IntN(2) == 0, 5*time.Second+p.upTo(40*time.Second), p.upTo(5*time.Second)
+	// A voter that forgets its vote or its log breaks an assumption of raft.
+	keepMetadata := h.id <= p.controllers && !p.has(voterRolledBack)
+	p.add("node put back from a snapshot", func() {
+		p.running.Go(func() {
+			var snapshot *vfs.Mem
+			take := func() { snapshot = h.snapshot() }
+			if !clean || !h.stopFor(time.Second, take) {
+				take()
+			}
+			if !sleep(p.faulty, age) {
+				return
+			}
+			p.lines.logf("node %d is put back", h.id)
+			h.crashFor(h.now(), vfs.LoseNothing, true, pause, func() {
+				if keepMetadata {
+					must(snapshot.RemoveAll("/meta"))
+					copyTree(h.snapshot(), snapshot, "/meta")
+					snapshot = snapshot.CrashClone(vfs.LoseNothing, 0) // makes the copy durable
+				}
+				h.putBack(snapshot)
+			})
+		})
+	}, "node %d, after a clean shutdown %v, %s later for %s", h.id, clean, age, pause)
+}
+
+// walk returns the files and directories below dir, each directory before its content.
+func walk(disks *vfs.Mem, dir string) (names []string) {
+	entries, _ := disks.ReadDir(dir) // a file has no entries
+	for _, e := range entries {
+		name := path.Join(dir, e.Name())
+		names = slices.Concat(names, []string{name}, walk(disks, name))
+	}
+	return names
+}
+
+func isDir(disks *vfs.Mem, name string) bool {
+	info, err := disks.Stat(name)
+	return err == nil && info.IsDir()
+}
+
+func copyTree(from, to *vfs.Mem, dir string) {
+	must(to.MkdirAll(dir, 0o755))
+	for _, name := range walk(from, dir) {
+		if isDir(from, name) {
+			must(to.MkdirAll(name, 0o755))
+			continue
+		}
+		data, err := vfs.ReadFile(from, name)
+		must(errors.Join(err, vfs.WriteFileAtomic(to, name, data)))
+	}
+}
+
+// damageFile stops the fragile host, cleanly or not, and damages one file or directory in its log directories. Every
+// committed record has another copy, so nothing may be lost.
+func (p *planner) damageFile() {
+	h := p.hosts[p.fragile-1]
+	clean, how, seed := p.rng.IntN(2) == 0, pick(p.rng, removed, removed, emptied, changed), p.rng.Uint64()
+	pause := p.takeDown(h, p.upTo(3*time.Second))
+	damage := func() { h.damageFile(how, rand.New(rand.NewPCG(seed, 0))) }
+	p.add("file "+how, func() {
+		if clean {
+			p.running.Go(func() { h.stopFor(pause, damage) })
+		} else {
+			h.crashFor(h.now(), vfs.LoseNothing, false, pause, damage)
+		}
+	}, "node %d, after a clean shutdown %v, for %s", h.id, clean, pause)
+}
+
+func (h *host) damageFile(how string, rng *rand.Rand) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	names := slices.Concat(walk(h.disks, "/d1"), walk(h.disks, "/d2"))
+	if len(names) == 0 {
+		return
+	}
+	// Most files are indexes and snapshots, but only segments hold records.
+	segments := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasSuffix(name, ".log") })
+	if len(segments) > 0 && rng.IntN(2) == 0 {
+		names = segments
+	}
+	name := pick(rng, names...)
+	h.w.lines.logf("%s of node %d is %s", name, h.id, how)
+	h.w.lines.rotten.Store(true)
+	h.damaged = append(h.damaged, name)
+	h.destroyLocked(func() {
+		damage(h.disks, name, how, rng)
+		h.disks = h.disks.CrashClone(vfs.LoseNothing, 0) // makes the damage durable
+	})
+}
+
+// damage removes a file or directory, empties it, or flips a bit of a file.
+func damage(disks *vfs.Mem, name, how string, rng *rand.Rand) {
+	if isDir(disks, name) {
+		if must(disks.RemoveAll(name)); how != removed {
+			must(disks.MkdirAll(name, 0o755))
+		}
+		return
+	}
+	data, err := vfs.ReadFile(disks, name)
+	must(errors.Join(err, disks.Remove(name)))
+	switch {
+	case how == removed:
+		return
+	case how == emptied || len(data) == 0:
+		data = nil
+	case strings.HasSuffix(name, ".log") && len(data) >= batchHeader:
+		data[checksummedByte(data, rng)] ^= 1 << rng.IntN(8)
+	default:
+		data[rng.IntN(len(data))] ^= 1 << rng.IntN(8)
+	}
+	f, err := disks.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o644)
+	must(err)
+	_, err = f.WriteAt(data, 0)
+	must(errors.Join(err, f.Close()))
+}
+
+// checksummedByte returns a position in a batch header that the batch's CRC covers. Until the scrub finds the damage, a
+// client then detects it by itself.
+func checksummedByte(segment []byte, rng *rand.Rand) int {
+	const crcStart = 21
+	var starts []int
+	for at := 0; at+batchHeader <= len(segment); at += 12 + int(binary.BigEndian.Uint32(segment[at+8:])) {
+		starts = append(starts, at)
+	}
+	return pick(rng, starts...) + crcStart + rng.IntN(batchHeader-crcStart)
+}
+
+// flipped reports whether err is a wrong checksum that damageFile explains.
+func (w *world) flipped(partition string, err error) bool {
+	if !errors.Is(err, errChecksum) || !w.lossless {
+		return false
+	}
+	h := w.hosts[w.fragile-1]
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.damaged, func(name string) bool { return strings.Contains(name, "/"+partition+"/") })
+}
+
+// replaceDamagedDisks is the operator's last resort for a node that says that it cannot use its damaged files.
+func (h *host) replaceDamagedDisks() {
+	h.mu.Lock()
+	damaged := len(h.damaged) > 0
+	h.damaged = nil
+	h.mu.Unlock()
+	if damaged {
+		h.w.lines.logf("the operator replaces the log directories of node %d", h.id)
+		h.w.coverage.hit("damaged files: the operator replaced the disks")
+		h.wipe(logDirs...)
+	}
+}
+
+// damageManifest damages the manifest of one partition. Its objects and the leader have all that it held.
+func (p *planner) damageManifest() {
+	how, seed := pick(p.rng, damages...), p.rng.Uint64()
+	p.add("manifest "+how, func() {
+		var keys []string
+		p.mu.Lock()
+		for _, o := range p.remote.list(clusterID + "/") {
+			if path.Base(o.Key) == "manifest" {
+				keys = append(keys, o.Key)
+			}
+		}
+		p.mu.Unlock()
+		if len(keys) > 0 {
+			p.remote.damage(keys[seed%uint64(len(keys))], how, seed)
+		}
+	}, "drawn by %x", seed)
+}
+
+// damage removes, empties or changes an object.
+func (r *remoteTier) damage(key, how string, seed uint64) {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	name := path.Join("/bucket", key)
+	if _, err := r.disk.Stat(name); err != nil {
+		return // deleted meanwhile
+	}
+	r.w.lines.logf("object %s is %s", key, how)
+	damage(r.disk, name, how, rand.New(rand.NewPCG(seed, 0)))
+	if p := r.partitionOf(key); p != nil {
+		r.log(p).damaged = true
+	}
+}
+
+// idsIn returns the ids of the records at the start of an object.
+func (r *remoteTier) idsIn(key string) (ids []uint64) {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	raw, _, _ := r.bucket.Store.Get(context.Background(), key) // a deleted object has none
+	// The first thing that is not a batch ends the records.
+	_ = readBatches(raw, true, func(b *readBatch) error {
+		for _, one := range b.records {
+			ids = append(ids, one.id)
+		}
+		return nil
+	})
+	return ids
+}
+
+// operatorBucket returns the store as a command on the operator's machine sees it.
+func (r *remoteTier) operatorBucket() tier.Bucket {
+	operator := &host{w: r.w, id: clientHost}
+	operator.process = &process{h: operator, ctx: context.Background()}
+	return tier.Bucket{Store: storeClient{r, operator.process}, ClusterID: clusterID}
+}
+
+// optionalFaults returns the faults that the environment variable FAULTS adds, separated by commas.
+func optionalFaults() []string {
+	names := strings.FieldsFunc(os.Getenv(faultsEnv), func(r rune) bool { return r == ',' })
+	for _, name := range names {
+		if !slices.Contains(unfinishedFaults, name) {
+			panic(fmt.Sprintf("%s has %q, which is none of %q", faultsEnv, name, unfinishedFaults))
+		}
+	}
+	return names
+}
