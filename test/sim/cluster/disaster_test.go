@@ -190,7 +190,7 @@ func (d *disaster) restore() error {
 		return err
 	}
 	d.resume()
-	client, err := kgo.NewClient(kgo.SeedBrokers("n1:9092"), kgo.Dialer(d.net.Attach(clientHost).Dial))
+	client, err := d.operatorClient()
 	if err != nil {
 		return err
 	}
@@ -319,6 +319,35 @@ func (d *disaster) damageObject() error {
 	time.Sleep(orphanCheckInterval + 2*uploadTime)
 	_, err := d.checkPromised()
 	return err
+}
+
+// operatorClient returns a client like that of the command line.
+func (w *world) operatorClient() (*kgo.Client, error) {
+	return kgo.NewClient(kgo.SeedBrokers("n1:9092"), kgo.Dialer(w.net.Attach(clientHost).Dial))
+}
+
+// resolveConflicts runs `stele tier resolve` for the local history if a node has reported a conflict. The oracle still
+// judges every record that the store then gives up. A seed that allows no loss must have no conflict.
+func (w *world) resolveConflicts() {
+	conflict := func(attrs map[string]string) bool { return attrs["reason"] == "remote-log-conflict" }
+	if !w.tiering || w.lossless || !slices.ContainsFunc(w.lines.warnings(w.resolved), conflict) {
+		return
+	}
+	began := time.Now()
+	client, err := w.operatorClient()
+	must(err)
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	o := steleadmin.ResolveOptions{KeepLocal: true, Progress: func(int, int) {}}
+	plan, err := steleadmin.PlanResolution(ctx, client, w.remote.operatorBucket(), o)
+	if err == nil && plan.Needed() {
+		w.coverage.hit("tier: conflicts resolved")
+		err = plan.Run(ctx)
+	}
+	if w.lines.logf("the operator resolves conflicts: %v", err); err == nil {
+		w.resolved = began
+	}
 }
 
 // halt stops all nodes, cleanly or by killing them, and keeps them down until resume.
@@ -553,14 +582,16 @@ func (d *disaster) inStore() map[uint64]bool {
 	return ids
 }
 
-// reported reports whether a node of production has warned of a partition during the disaster, for one of the reasons.
-func (d *disaster) reported(partition int32, reasons ...string) bool {
+// reported reports whether a node of production has warned of a partition during the disaster, for that reason.
+func (d *disaster) reported(partition int32, reason string) bool {
 	return slices.ContainsFunc(d.lines.warnings(d.began), func(attrs map[string]string) bool {
 		return attrs["topic"] == disasterTopic && attrs["partition"] == fmt.Sprint(partition) &&
-			slices.Contains(reasons, attrs["reason"])
+			attrs["reason"] == reason
 	})
 }
 
 func (d *disaster) reportedConflict(partition int32) bool {
-	return d.reported(partition, "remote-conflict")
+	// A second writer fences the whole cluster, so its event names no partition.
+	secondWriter := func(attrs map[string]string) bool { return attrs["reason"] == "second-writer" }
+	return d.reported(partition, "remote-log-conflict") || slices.ContainsFunc(d.lines.warnings(d.began), secondWriter)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
@@ -39,6 +40,8 @@ type remoteLog struct {
 	highest    int64        // the highest end ever
 	lost       []tier.Entry // every lost range ever
 	damaged    bool         // a fault has damaged the manifest since it was written
+	// replaced has the objects of replaced histories, which stay for log.discarded.retention.ms.
+	replaced map[string]bool
 	// records has what each offset has held, oldest first.
 	records map[int64][]*storedRecord
 }
@@ -315,7 +318,7 @@ func (r *remoteTier) partitionOf(key string) *partitionState {
 
 func (r *remoteTier) log(p *partitionState) *remoteLog {
 	if r.logs[p] == nil {
-		r.logs[p] = &remoteLog{manifest: &tier.Manifest{}, records: map[int64][]*storedRecord{}}
+		r.logs[p] = &remoteLog{manifest: &tier.Manifest{}, replaced: map[string]bool{}, records: map[int64][]*storedRecord{}}
 	}
 	return r.logs[p]
 }
@@ -333,11 +336,14 @@ func (r *remoteTier) committed(p *partitionState) error {
 	}
 	old, before := l.manifest, l.referenced
 	l.manifest, l.referenced, l.highest = m, map[string]bool{}, max(l.highest, m.End())
-	if m.Owner.Compare(old.Owner) < 0 || m.Sequence != old.Sequence+1 {
+	rebuilt := l.damaged // a manifest that is rebuilt does not know its predecessor
+	l.damaged = false
+	if !rebuilt && (m.Owner.Compare(old.Owner) < 0 || m.Sequence != old.Sequence+1) {
 		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
 	}
 	if m.End() < old.End() && old.End() > old.LogStart {
 		r.w.coverage.hit("tier: truncations")
+		maps.Copy(l.replaced, before)
 		r.w.lines.logf("the remote log of %s is truncated from %d to %d", p, old.End(), m.End())
 		if err := r.giveUp(p, m.End(), old.End()); err != nil {
 			return err
@@ -554,7 +560,8 @@ func (r *remoteTier) garbage() string {
 	defer r.w.mu.Unlock()
 	for _, o := range r.list(clusterID + "/") {
 		p, name := r.partitionOf(o.Key), filepath.Base(o.Key)
-		if p == nil || name == "manifest" || r.log(p).referenced[name] || strings.HasSuffix(name, ".replaced") {
+		if p == nil || name == "manifest" || r.log(p).referenced[name] || r.log(p).replaced[name] ||
+			strings.HasSuffix(name, ".replaced") {
 			continue
 		}
 		var start, epoch int32

@@ -54,6 +54,7 @@ type world struct {
 	deletions map[topicPartition][]*deletion
 	// uncleanRequests has the time at which the operator last requested an unclean election.
 	uncleanRequests map[topicPartition]time.Time
+	resolved        time.Time // when the operator last resolved the conflicts with the store
 	clockStepped    time.Time
 	losses          []loss
 }
@@ -580,6 +581,7 @@ func (w *world) converge(group *readers) bool {
 			}
 		}
 		operator.giveUpWipedLeaders(context.Background())
+		w.resolveConflicts()
 	}
 	w.fail(fmt.Errorf("the cluster has not converged %s after the last fault: %s", healTime, why))
 	return false
