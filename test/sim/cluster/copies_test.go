@@ -36,7 +36,8 @@ func (s sought) matches(r readRecord) bool {
 type diskLog struct {
 	start         int64 // the base offset of the first segment
 	segments      [][]byte
-	highWatermark int64 // from the checkpoint
+	highWatermark int64  // from the checkpoint
+	epochs        []byte // the leader epoch checkpoint
 }
 
 // diskCopy is what a host has of a partition: a log, or two during a move between its directories.
@@ -58,6 +59,7 @@ func readCopy(disks *vfs.Mem, partition string) (c diskCopy) {
 			continue
 		}
 		l := diskLog{highWatermark: checkpointed(disks, dir, partition)}
+		l.epochs, _ = vfs.ReadFile(disks, path.Join(dir, partition, "leader-epoch-checkpoint")) // it may be missing
 		for _, e := range entries {
 			base, isSegment := strings.CutSuffix(e.Name(), ".log")
 			if !isSegment {
@@ -120,6 +122,19 @@ func (c diskCopy) has(s sought) bool {
 func (c diskCopy) lacks(s sought) bool {
 	movedOn := slices.ContainsFunc(c, func(l diskLog) bool { return s.offset >= 0 && l.start > s.offset })
 	return !movedOn && !c.has(s)
+}
+
+// epochAt returns the leader epoch that the log's history has at an offset, or -1.
+func (l diskLog) epochAt(offset int64) int32 {
+	found := int32(-1)
+	for line := range strings.Lines(string(l.epochs)) {
+		var epoch int32
+		var start int64
+		if _, err := fmt.Sscanf(line, "%d %d", &epoch, &start); err == nil && start <= offset {
+			found = epoch
+		}
+	}
+	return found
 }
 
 // knownCommitted reports whether the copy has the record, and a checkpoint that shows it as committed.

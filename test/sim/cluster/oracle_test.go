@@ -93,7 +93,7 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 	}
 	objection := errors.New("every leader since had it when it was elected")
 	for _, e := range p.elections {
-		lacked := func(c diskCopy) bool { return c.lacks(s) }
+		lacked := func(c diskCopy) bool { return c.lacks(s) || w.inOtherHistory(p, s, c) }
 		if e.epoch <= committedIn || !slices.ContainsFunc(w.hosts[e.leader-1].copiesDuring(p, e.from, e.to), lacked) {
 			continue
 		}
@@ -119,6 +119,15 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 		return accept("every copy was destroyed", destroyed)
 	}
 	return objection
+}
+
+// inOtherHistory reports whether a replica has moved the record's offset to the remote tier, but with another record.
+func (w *world) inOtherHistory(p *partitionState, s sought, c diskCopy) bool {
+	return w.tiers(p) && slices.ContainsFunc(c, func(l diskLog) bool {
+		epoch := l.epochAt(s.offset)
+		sameEpoch := func(one *storedRecord) bool { return one.epoch == epoch }
+		return l.start > s.offset && epoch >= 0 && !w.remote.stored(p, s, sameEpoch)
+	})
 }
 
 // availableCopy names a copy of the record that an election could have used, or returns "".
