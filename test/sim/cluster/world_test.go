@@ -573,10 +573,10 @@ func (w *world) converge(group *readers) bool {
 		if w.check(false); w.failure() != nil {
 			return false
 		}
-		if why = w.notConverged(); why == "" {
+		if why = w.notConverged(group != nil); why == "" {
 			why = cmp.Or(w.openTransaction(operator.client), group.behind())
 			synctest.Wait()
-			if why = cmp.Or(why, w.notConverged()); why == "" {
+			if why = cmp.Or(why, w.notConverged(group != nil)); why == "" {
 				return true
 			}
 		}
@@ -596,8 +596,9 @@ func (w *world) nodesReady() error {
 	return nil
 }
 
-// notConverged returns why the cluster has not converged, or "".
-func (w *world) notConverged() string {
+// notConverged returns why the cluster has not converged, or "". Running Go consumers commit even when they are idle, so
+// with committing set the offsets topic need not be at rest.
+func (w *world) notConverged(committing bool) string {
 	if err := w.nodesReady(); err != nil {
 		return err.Error()
 	}
@@ -615,6 +616,9 @@ func (w *world) notConverged() string {
 				return fmt.Sprintf(
 					"%s: leader %d, in sync %v of %v, adding %v, removing %v, eligible %v, last known %v", p, p.leader,
 					p.isr, p.replicas, p.adding, p.removing, p.elr, p.lastKnown)
+			}
+			if committing && t.name == offsetsTopic {
+				continue
 			}
 			end := int64(-1)
 			for _, id := range p.replicas {
