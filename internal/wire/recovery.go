@@ -21,7 +21,7 @@ const (
 	TagRecovery = 32011
 	// tagEarlierEpochs has the candidate.EarlierEpochs of each report in tagLogReports. It is a field of its own because
 	// earlier releases neither send nor accept it there.
-	tagEarlierEpochs = 32020
+	tagEarlierEpochs = 32012
 )
 
 // logReport is an element of tagLogReports.

@@ -512,6 +512,13 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 	// evidence about an old incarnation does not affect the new one.
 	t.Parallel()
 	n := start(t)
+	// A broker acknowledges a change only when it has applied it, and so all earlier ones. Without that, it could still
+	// show the fenced state in which every broker registers.
+	catchUp := func() {
+		req := kmsg.NewPtrDeleteTopicsRequest()
+		req.TopicNames, req.TimeoutMillis = []string{"none"}, 30000
+		do[*kmsg.DeleteTopicsResponse](n.dial(t), 5, req)
+	}
 	fenced := func(id int32) bool {
 		req := kmsg.NewPtrDescribeClusterRequest()
 		req.IncludeFencedBrokers = true
@@ -549,6 +556,7 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	probe.Close()
+	catchUp()
 	dying.Close()
 	begun := time.Now()
 	dead.conn.Close()
@@ -574,6 +582,7 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 	if got := young.heartbeat(1<<40, false, false); got.IsFenced {
 		t.Fatalf("%+v", got)
 	}
+	catchUp()
 	young.eventually("the new incarnation is seen to be unfenced", func() bool { return !fenced(79) })
 	for deadline := time.Now().Add(1200 * time.Millisecond); time.Now().Before(
 		deadline); time.Sleep(50 * time.Millisecond) {

@@ -83,13 +83,19 @@ func TestS034_seven_batches(t *testing.T) {
 // TestS035_sequences_wrap: sequence numbers wrap, so after four records from 2147483646 the next sequence is 2.
 func TestS035_sequences_wrap(t *testing.T) {
 	t.Parallel()
-	c := shared(t).dial(t)
+	n := start(t)
+	c := n.dial(t)
 	tp := c.topic(1)
+	// On a new partition a producer must start at sequence 0. After a restart, its state may have expired.
+	c.wantAppend(tp, idempotent(3000, 0, 0, 1), 0, 0)
+	n.restart(t)
+	c = n.dial(t)
+	c.led(tp, 1)
 	high := resealed(put32(idempotent(4000, 0, 0, 4), atSequence, math.MaxInt32-1))
-	c.wantAppend(tp, high, 0, 0)
-	c.wantAppend(tp, high, 0, 0)
+	c.wantAppend(tp, high, 0, 1)
+	c.wantAppend(tp, high, 0, 1)
 	c.wantAppend(tp, idempotent(4000, 0, 1, 1), 45, -1)
-	c.wantAppend(tp, idempotent(4000, 0, 2, 1), 0, 4)
+	c.wantAppend(tp, idempotent(4000, 0, 2, 1), 0, 5)
 }
 
 // TestS036_restart_between_sequences: after a clean restart or kill -9, the last sequence is a duplicate and the next

@@ -131,6 +131,9 @@ func TestSettingChangesBehaviour(t *testing.T) {
 				t.Error("the behaviour also occurs without the setting")
 			}
 			for _, ch := range p.changes() {
+				if ch.kind != 0 && p.nodes == 0 {
+					continue // the probe is about starting a node, so none runs that could be changed
+				}
 				if !p.run(t, ch) {
 					t.Errorf("%v has no effect", ch)
 				}

@@ -124,7 +124,12 @@ var securityProbes = []probe{
 	{secure + "ssl.cipher.suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", withTLS, 1, func(c *cluster) bool {
 		return c.handshake().CipherSuite == tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384
 	}},
-	{"ssl.endpoint.identification.algorithm=", withTLS + internal + "ssl.keystore.location=/etc/unnamed.pem", 2, replicates},
+	{"ssl.endpoint.identification.algorithm=", withTLS + internal + "ssl.keystore.location=/etc/unnamed.pem", 2,
+		func(c *cluster) bool {
+			c.must(c.create("u", []int32{2, 1})) // node 1 verifies host names only as a follower
+			advance(60)
+			return len(c.partitions("u")[0].ISR) == 2
+		}},
 	{"ssl.allow.dn.changes=true", withTLS, 1, reloads(issue(ca, "renamed", "n1", "n2"))},
 	{"ssl.allow.san.changes=true", withTLS, 1, reloads(issue(ca, "node", "n1"))},
 	{"security.inter.broker.protocol=SSL", withTLS, 2, traces("n2 dial n1:9095")},

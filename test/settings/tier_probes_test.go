@@ -36,9 +36,8 @@ var tierProbes = []probe{
 	}},
 	{"remote.log.copy.disable=true", quickTier, 1, not(uploads)},
 	{"remote.log.delete.on.disable=true", quickDeletion + "log.discarded.retention.ms=0", 1, deletesOnDisable},
-	{"log.discarded.retention.ms=0", quickDeletion + "remote.log.delete.on.disable=true", 1, deletesOnDisable},
-	{"log.discarded.purge.before.ms=9000000000000", quickDeletion + "remote.log.delete.on.disable=true", 1,
-		deletesOnDisable},
+	{"log.discarded.retention.ms=0", quickDeletion, 1, deletesDiscarded},
+	{"log.discarded.purge.before.ms=9000000000000", quickDeletion, 1, deletesDiscarded},
 	{"remote.log.leader.wait.ms=-1", quickTier, 1, func(c *cluster) bool {
 		uploads(c)
 		_, err := c.bucket().RaiseIncarnation(c.t.Context()) // the store no longer admits the node
@@ -175,4 +174,9 @@ func deletesOnDisable(c *cluster) bool {
 	}
 	advance(3)
 	return c.remoteSegments() == 0
+}
+
+func deletesDiscarded(c *cluster) bool {
+	c.alterTopic("remote.log.delete.on.disable=true")
+	return deletesOnDisable(c)
 }
