@@ -41,6 +41,9 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
   stele tier repair orders --partition 3 --data`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if o.EndOffset != 0 && !cmd.Flags().Changed("partition") {
+				return usagef("tier repair: --end-offset needs --partition")
+			}
 			bucket, err := e.openBucket(cmd, store)
 			if err != nil {
 				return err
@@ -70,6 +73,8 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
 	store.register(cmd)
 	cmd.Flags().Int32Var(&partition, "partition", 0, "the partition to repair (default: all)")
 	cmd.Flags().StringVar(&topicID, "topic-id", "", "the topic's `id`, if the store has several topics with its name")
+	cmd.Flags().Int64Var(&o.EndOffset, "end-offset", 0,
+		"also give up the offsets from the last object up to this one, as stele doctor names it; needs --partition")
 	cmd.Flags().BoolVar(&o.Data, "data", false, "download all records, to find corrupt ones that no broker has read")
 	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show what would be rebuilt and given up, and change nothing")
 	return cmd

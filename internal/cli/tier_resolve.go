@@ -104,7 +104,8 @@ func (e *env) showResolution(r *admin.Resolution, keep string) error {
 		}
 	}
 	if uncompared > 0 {
-		e.printLine("In %s the remote log is no longer than the leader's, but may still have other records.",
+		e.printLine("In %s the remote log is no longer than the leader's, but may have other records, which "+
+			"--keep local discards.",
 			display.Plural(uncompared, "partition"))
 	}
 	switch {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -104,15 +105,17 @@ func (r damagedRange) missing() bool { return r.pos == r.end }
 // damage has a segment that Repair can replace.
 func (d *loader) replaceMissingFiles() error {
 	l := d.l
-	// After a crash the checkpoint may predate retention. A tiered log starts below its first segment anyway.
-	exactStart := l.o.Clean && !l.remote && !l.config.Load().Tiered
 	first := int64(math.MaxInt64)
 	for _, name := range l.names {
 		if base, ok := fileOffset(name); ok && name == logName(base) {
 			first = min(first, base)
 		}
 	}
-	for _, base := range missingFiles(l.names, l.o.LogStart, exactStart) {
+	logStart, exactStart, err := d.expectedStart(first)
+	if err != nil {
+		return err
+	}
+	for _, base := range missingFiles(l.names, logStart, exactStart) {
 		// A power loss can keep the indexes of an unflushed segment and lose its .log file. Recovery ends the log there.
 		// That cannot happen to the first segment, whose name is durable before any later one exists.
 		unflushed := !l.o.Clean && base >= l.o.RecoveryPoint
@@ -128,6 +131,76 @@ func (d *loader) replaceMissingFiles() error {
 	slices.Sort(l.names)
 	d.compacted = l.config.Load().Cleanup.Compacts() || everCompacted(l.names, l.o.CleanedTo)
 	return nil
+}
+
+// expectedStart returns the arguments logStart and exactStart of missingFiles. first is the lowest base offset.
+func (d *loader) expectedStart(first int64) (logStart int64, exact bool, err error) {
+	l := d.l
+	if l.remote || l.config.Load().Tiered {
+		return l.o.LogStart, false, nil // a tiered log starts below its first segment
+	}
+	if l.o.Clean || first == 0 || first == math.MaxInt64 || first <= l.o.LogStart {
+		return l.o.LogStart, l.o.Clean, nil
+	}
+	// After a crash the log start offset checkpoint may predate retention. The leader epoch checkpoint does not, because
+	// the renamed files of deleted segments outlast it; see trimEpochsOfDeleted. It can only be left over from before a
+	// full truncation, and the log is then still empty.
+	epochs, err := readEpochsIfValid(l.o.FS, l.path(epoch.CheckpointName))
+	earliest, ok := epochs.Earliest()
+	if err != nil || !ok || earliest.StartOffset >= first {
+		return l.o.LogStart, false, err
+	}
+	info, err := l.o.FS.Stat(l.path(logName(first)))
+	hasRecords := err == nil && info.Size() > 0 && !l.config.Load().Preallocate
+	return max(l.o.LogStart, earliest.StartOffset), hasRecords, err
+}
+
+// readEpochsIfValid returns no epochs for a checkpoint that is missing or malformed, which Open rebuilds later.
+func readEpochsIfValid(fsys vfs.FS, path string) (epoch.Cache, error) {
+	data, err := vfs.ReadFile(fsys, path)
+	if err != nil && !isNotExist(err) {
+		return epoch.Cache{}, err
+	}
+	if epochs, invalid := epoch.Parse(data); invalid == nil {
+		return epochs, nil
+	}
+	return epoch.Cache{}, nil
+}
+
+// trimEpochsOfDeleted removes the leader epochs of the oldest segments from the checkpoint, if a crash came between the
+// renaming of their files and that. Once the files are removed, those epochs would look like the traces of a missing one.
+func trimEpochsOfDeleted(fsys vfs.FS, dir string, names []string) error {
+	deleted := false
+	for _, name := range names {
+		base, ok := fileOffset(name)
+		switch {
+		case ok && name == logName(base)+deletedSuffix:
+			deleted = true
+		case ok && (name == logName(base) || name == logName(base)+swapSuffix):
+			if !deleted || slices.Contains(names, remoteMarker) {
+				return nil
+			}
+			path := filepath.Join(dir, epoch.CheckpointName)
+			epochs, err := readEpochsIfValid(fsys, path)
+			if trimmed := epochs.TruncateFromStart(base); err == nil && !trimmed.Equal(epochs) {
+				return dropEpochsIfFull(fsys, path, epoch.Write(fsys, path, trimmed))
+			}
+			return err
+		}
+	}
+	return nil
+}
+
+// dropEpochsIfFull removes the outdated leader epoch checkpoint at path if err, the result of replacing it, means that
+// the disk is full. Open rebuilds it from the segments.
+func dropEpochsIfFull(fsys vfs.FS, path string, err error) error {
+	if !IsFull(err) {
+		return err
+	}
+	if err := removeIfExists(fsys, path); err != nil {
+		return err
+	}
+	return fsys.SyncDir(filepath.Dir(path))
 }
 
 // markIfMissing marks sealed segment i as damaged if it lacks batches, and reports whether it does. Its state has been

@@ -57,6 +57,7 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 		"file emptied":               {CleanupDelete, 2, func(x *tester, base int64) { x.put(logName(base), nil) }},
 		"removed with its indexes":   {CleanupDelete, 2, removeAll},
 		"first one with its indexes": {CleanupDelete, 0, removeAll},
+		"first one, after a crash":   {CleanupDelete, 0, removeAll},
 		"compacted log":              {CleanupCompact, 1, func(x *tester, base int64) { x.remove(logName(base)) }},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -64,6 +65,9 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 			x.cfg.Cleanup = c.cleanup
 			c.damage(x, c.base)
 			reopen := func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 }
+			if strings.Contains(name, "crash") {
+				x.open(recoverFrom(0)).close()
+			}
 			x.open(reopen).close().open(reopen) // the evidence must outlast a restart
 			v := x.log.View()
 			_, err := v.Read(c.base, 4, 1000, true)

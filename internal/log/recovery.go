@@ -503,7 +503,15 @@ func (d *loader) recoverSegments() error {
 		}
 		d.scanned++
 		if slices.Contains(d.replaced, d.segs[i].base) && d.markIfMissing(i, d.segs[i+1].base) {
-			continue // no crash removed this file, so the later segments are not suspect
+			// No crash removed this file, so the later segments are not suspect. Their index of aborted transactions is
+			// rebuilt next, and must include the transactions that began in the missing one.
+			next := d.segs[i+1].base
+			if p, at, err := l.newestSnapshot(next, next); err != nil {
+				return err
+			} else if at == next {
+				l.producers = p
+			}
+			continue
 		}
 		if invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i) {
 			return d.endLogAt(i, invalid)

@@ -239,6 +239,10 @@ func (l *Log) DropRemote(reason string) error {
 	if start := l.localStart(); start > l.logStart {
 		l.moveLogStart(start, reason)
 	}
+	// Without the marker, Open would take the epochs of the remote records for those of a missing segment.
+	if err := dropEpochsIfFull(l.o.FS, l.path(epoch.CheckpointName), l.persistEpochs()); err != nil {
+		return l.diskError("write "+epoch.CheckpointName, err)
+	}
 	if err := l.setRemote(false); err != nil {
 		return l.diskError("remove "+remoteMarker, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
@@ -174,8 +175,13 @@ func (l *Log) removeOldest(n int, cause string, keep *discarding) error {
 		return l.offlineUnlessTyped("delete segments", err)
 	}
 	l.retiring.Store(false)
-	// Best effort, so that retention works on a full disk. Open also truncates stale epochs.
-	_ = l.persistEpochs()
+	// Retention must work on a full disk. Outdated epochs are harmless in a tiered log, but in any other Open would take
+	// them for those of a missing segment.
+	if err := l.persistEpochs(); err != nil && !l.remote {
+		if err := dropEpochsIfFull(l.o.FS, l.path(epoch.CheckpointName), err); err != nil {
+			return l.diskError("write "+epoch.CheckpointName, err)
+		}
+	}
 	l.event(event)
 	return nil
 }
@@ -231,7 +237,8 @@ func (l *Log) retireFile(name string, due time.Time) error {
 func (l *Log) DeleteDue(now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.closed {
+	// In a failed log, the renamed files may be all that explains a deletion that was not completed.
+	if l.usable() == nil {
 		l.deleteDue(now)
 	}
 }

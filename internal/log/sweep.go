@@ -51,6 +51,9 @@ func sweep(fsys vfs.FS, dir string) ([]string, error) {
 	if err := removeIndexesOfDeleted(fsys, dir, names); err != nil {
 		return nil, err
 	}
+	if err := trimEpochsOfDeleted(fsys, dir, names); err != nil {
+		return nil, err
+	}
 	if err := sweepLeftovers(fsys, dir, names); err != nil {
 		return nil, err
 	}

@@ -277,6 +277,43 @@ func TestOutdatedManifestIsCompletedFromTheObjects(t *testing.T) {
 	})
 }
 
+func TestEmptyLeaderContinuesAfterTheObjectsThatAnOutdatedManifestLacks(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 20)
+		key := c.bucket.Key(tp0, "manifest")
+		outdated := c.readObject(key)
+		c.write(1, 50)
+		c.elect(-1)
+		c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(outdated)))
+		c.restart(1, wipe)
+		c.elect(1)
+		settle(5 * time.Second)
+		c.expectRecords(1, 0, "0-49:e0")
+	})
+}
+
+func TestRepairGivesUpOnlyTheEndThatAnOutdatedStoreLacks(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 20)
+		key := c.bucket.Key(tp0, "manifest")
+		outdated := c.readObject(key)
+		c.write(1, 40)
+		c.elect(-1)
+		for _, e := range c.manifest().Entries[2:] {
+			c.removeObject(e.Object)
+		}
+		c.must(c.bucket.Store.Put(t.Context(), key, tier.BodyOf(outdated)))
+		c.elect(1)
+		settle(5 * time.Second)
+		c.expectProblems(1, "damage 20-40")
+		_, err := c.bucket.Repair(t.Context(), tp0, tier.RepairOptions{EndOffset: 40, Progress: func(int64) {}})
+		c.must(err)
+		c.write(1, 50)
+		c.expectProblems(1)
+		c.expectRecords(1, 0, "0-19:e0 40-49:e2")
+	})
+}
+
 func TestSecondUncleanElectionFindsTheDiscardedObjects(t *testing.T) {
 	withTiers(t, 3, func(t *testing.T, c *tiers) {
 		c.setGrace(grace)

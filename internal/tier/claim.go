@@ -280,8 +280,8 @@ func (w *worker) fillGap(next, before *Manifest, gap offsetRange, c log.Config, 
 	if last := m.missing[len(m.missing)-1]; last.To > before.MaxEnd {
 		return nil, &Damage{From: max(last.From, before.MaxEnd), To: last.To, Object: manifestName, Cause: fmt.Sprintf(
 			"they are only in the remote tier, but %s is an outdated copy that never had them; check "+
-				"remote.log.storage.url, or give up all offsets below %d with DeleteRecords",
-			w.m.bucket.Key(w.id, manifestName), last.To)}
+				"remote.log.storage.url, or give them up with `stele tier repair %s --partition %d --end-offset %d`",
+			w.m.bucket.Key(w.id, manifestName), w.topic, w.id.Partition, last.To)}
 	}
 	if len(next.Pages) == 0 && len(next.Entries) == 1 && next.Entries[0].Lost() {
 		next.clear(gap.to, 0) // the log may as well start after them

@@ -249,6 +249,19 @@ func (b Bucket) rebuildManifest(
 	return m, nil
 }
 
+// extendByLaterObjects adds the objects that were uploaded after m was written, and reports whether there are any. Even
+// one whose upload was never committed has only committed records.
+func (b Bucket) extendByLaterObjects(
+	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, listed listing,
+) (bool, error) {
+	later, err := b.readObjects(ctx, p, listed, m.continuedBy)
+	if err != nil || len(later) == 0 {
+		return false, err
+	}
+	m.extend(chain(later, offsetRange{m.End(), lastOf(later).End}, epoch.Cache{}))
+	return true, nil
+}
+
 // putFunc stores a new object of a partition, whose first offset is start, and returns its name.
 type putFunc func(start int64, suffix string, body Body) (name string, err error)
 

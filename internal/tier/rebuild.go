@@ -207,8 +207,9 @@ func (w *worker) continueRemote() error {
 	}
 	if rel.behind {
 		w.incomplete = true
-		// This leader cannot tell whether the manifest is the latest, so objects beyond its end may be the only copy.
-		m.KeepBelowEpoch = max(m.KeepBelowEpoch, w.role.LeaderEpoch)
+		if err := w.completeManifest(m); err != nil {
+			return err
+		}
 	}
 	// Fence the previous leader first, or it could upload past the offset at which this one continues.
 	if err := w.commit(m); err != nil {
@@ -223,6 +224,20 @@ func (w *worker) continueRemote() error {
 		return err
 	}
 	return w.completeTransactions(m)
+}
+
+// completeManifest prepares m for a leader that will continue at its end. Such a leader has no records that would show
+// m to be an outdated copy, and would then reuse the offsets of the later objects.
+func (w *worker) completeManifest(m *Manifest) error {
+	listed, err := w.m.bucket.list(w.ctx, w.id)
+	if err != nil {
+		return err
+	}
+	if _, err := w.m.bucket.extendByLaterObjects(w.ctx, w.id, m, listed); err != nil {
+		return err
+	}
+	m.KeepBelowEpoch = max(m.KeepBelowEpoch, w.role.LeaderEpoch) // what was left out may still be an only copy
+	return m.paginate(w.put)
 }
 
 // startAfter replaces the log h with an empty one at the end of m.

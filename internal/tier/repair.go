@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log/producer"
 )
@@ -64,6 +63,9 @@ type Repaired struct {
 type RepairOptions struct {
 	// Data downloads all records, to find corrupt ones that no broker has read yet.
 	Data bool
+	// EndOffset, if it is beyond the last object, gives up the offsets up to it. The store cannot show that they are
+	// missing; a leader that had uploaded them reports it.
+	EndOffset int64
 	// DryRun writes nothing.
 	DryRun bool
 	// Progress is called with the size of each object that was checked. It must not be nil.
@@ -81,7 +83,8 @@ func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, o RepairOp
 		return result, err
 	}
 	damage, _, err := b.findDamage(ctx, p, m, listed, o.Data, o.Progress)
-	if err != nil || (len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest) {
+	missingEnd := offsetRange{max(m.MaxEnd, m.End()), o.EndOffset}
+	if err != nil || (len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest && missingEnd.empty()) {
 		return result, err
 	}
 	put := func(start int64, suffix string, body Body) (string, error) {
@@ -100,6 +103,10 @@ func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, o RepairOp
 	}
 	for _, d := range mender.missing {
 		result.GivenUp = appendRange(result.GivenUp, offsetRange{d.From, d.To})
+	}
+	if !missingEnd.empty() {
+		// The leader, which knows their epochs, marks them as lost once the manifest admits to having had them.
+		m.MaxEnd, result.GivenUp = missingEnd.to, appendRange(result.GivenUp, missingEnd)
 	}
 	if o.DryRun {
 		return result, nil
@@ -140,13 +147,8 @@ func (b Bucket) manifestToRepair(
 	if len(m.unreferencedTail(listed)) == 0 {
 		return m, version, listed, nil
 	}
-	later, err := b.readObjects(ctx, p, listed, m.continuedBy)
-	if err != nil || len(later) == 0 {
-		return m, version, listed, err
-	}
-	result.Manifest = true
-	m.extend(chain(later, offsetRange{m.End(), lastOf(later).End}, epoch.Cache{}))
-	return m, version, listed, nil
+	result.Manifest, err = b.extendByLaterObjects(ctx, p, m, listed)
+	return m, version, listed, err
 }
 
 // reserveUnreadableEnd extends a rebuilt manifest over a last object whose trailer is damaged, so that its offsets are

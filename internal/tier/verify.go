@@ -120,16 +120,18 @@ func (b Bucket) problemsOf(
 
 // continuedBy reports whether an object may have been uploaded after m was written.
 func (m *Manifest) continuedBy(s segmentName) bool {
-	return s.start >= m.End() && s.uploader >= max(m.Owner.LeaderEpoch, m.KeepBelowEpoch) && len(m.Discarded) == 0
+	// The objects of a discarded remote log continue beyond the end too, and a released one may be deleted at any time.
+	released := slices.ContainsFunc(m.Pending, func(d Deletion) bool { return d.Object == s.name })
+	if released || len(m.Discarded) > 0 {
+		return false
+	}
+	return s.start >= m.End() && s.uploader >= max(*cmp.Or(m.AgreedEpoch, &m.Owner.LeaderEpoch), m.KeepBelowEpoch)
 }
 
 // unreferencedTail returns the objects that show m to be outdated. One that starts at its end may be an upload that was
 // not committed, but a leader uploads the next one only after a commit.
 func (m *Manifest) unreferencedTail(listed listing) []segmentName {
-	return slices.DeleteFunc(listed.segments(), func(s segmentName) bool {
-		released := slices.ContainsFunc(m.Pending, func(d Deletion) bool { return d.Object == s.name })
-		return !m.continuedBy(s) || s.start == m.End() || released
-	})
+	return slices.DeleteFunc(listed.segments(), func(s segmentName) bool { return !m.continuedBy(s) || s.start == m.End() })
 }
 
 // findDamage checks every page and object of m. It downloads the records that m lists as damaged, and with data all.
