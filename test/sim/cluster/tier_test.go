@@ -341,9 +341,11 @@ func (r *remoteTier) committed(p *partitionState) error {
 	if !rebuilt && (m.Owner.Compare(old.Owner) < 0 || m.Sequence != old.Sequence+1) {
 		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
 	}
+	if len(m.Discarded) > len(old.Discarded) { // the end need not move back, because a lost range may follow
+		maps.Copy(l.replaced, before)
+	}
 	if m.End() < old.End() && old.End() > old.LogStart {
 		r.w.coverage.hit("tier: truncations")
-		maps.Copy(l.replaced, before)
 		r.w.lines.logf("the remote log of %s is truncated from %d to %d", p, old.End(), m.End())
 		if err := r.giveUp(p, m.End(), old.End()); err != nil {
 			return err
