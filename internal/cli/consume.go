@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -49,7 +51,12 @@ offset, the new offset and the cause are printed to standard error.
 With --group, the position after the printed records is committed every second and at
 the end, also in partitions from which nothing was printed. The command outlasts broker
 restarts and rebalances. It names a partition that has no leader and reads the others;
-with --stop-at-end it then exits with status 1 if that partition is still unavailable.`,
+with --stop-at-end it then exits with status 1 if that partition is still unavailable.
+It does the same if a topic is deleted before its end is reached.
+
+A record counts as printed once it is written to standard output. To take only the first
+records of a group, use --count: with "| head", the records left in the pipe are lost to
+the group.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
   stele consume jobs --share-group workers --count 10
@@ -154,11 +161,12 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	}
 	ctx := cmd.Context()
 	notes := &lockedWriter{w: e.err}
-	partitions, err := e.findPartitions(cmd, &o, notes)
+	partitions, ids, err := e.findPartitions(cmd, &o, notes)
 	if err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
 	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
+	loop.checkTopics = func(ctx context.Context) error { return e.checkTopicsRemain(ctx, cmd, ids) }
 	err = loop.consume(ctx, settings, partitions)
 	switch {
 	case err == nil, errors.Is(err, errOutput):
@@ -206,11 +214,12 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	return err
 }
 
-// findPartitions returns the partitions to read, and notes those without a leader. It fails at once for a wrong address,
-// topic or partition, which the consumer would retry in case they appear later.
+// findPartitions returns the partitions to read and the IDs of their topics, and notes partitions without a leader. It
+// fails at once for a wrong address, topic or partition, which the consumer would retry in case they appear later.
 func (e *env) findPartitions(
 	cmd *cobra.Command, o *consumeOptions, notes io.Writer,
-) (partitions []consumer.TopicPartition, err error) {
+) (partitions []consumer.TopicPartition, ids map[string]kadm.TopicID, err error) {
+	ids = map[string]kadm.TopicID{}
 	err = e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 		cluster, err := kadm.NewClient(client).Metadata(ctx, o.topics...)
 		if err == nil {
@@ -223,6 +232,7 @@ func (e *env) findPartitions(
 			if topic.Err != nil {
 				return admin.WrapError("consume "+topic.Topic, topic.Err)
 			}
+			ids[topic.Topic] = topic.ID
 			for _, p := range topic.Partitions.Sorted() {
 				if len(o.partitions) > 0 && !slices.Contains(o.partitions, p.Partition) {
 					continue
@@ -237,14 +247,35 @@ func (e *env) findPartitions(
 		return nil
 	})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, number := range o.partitions {
 		if !slices.ContainsFunc(partitions, func(tp consumer.TopicPartition) bool { return tp.Partition == number }) {
-			return nil, fmt.Errorf("%s: there is no partition %d; `stele topic describe` lists them", consuming(*o), number)
+			return nil, nil, fmt.Errorf("%s: there is no partition %d; `stele topic describe` lists them",
+				consuming(*o), number)
 		}
 	}
-	return partitions, nil
+	return partitions, ids, nil
+}
+
+// checkTopicsRemain returns an errIncomplete if one of the topics has been deleted, whether or not it was created again.
+// It returns nil if no broker responds: the consumer reports an outage itself, and outlasts it.
+func (e *env) checkTopicsRemain(ctx context.Context, cmd *cobra.Command, ids map[string]kadm.TopicID) error {
+	ctx, cancel := context.WithTimeout(ctx, endLookupTimeout)
+	defer cancel()
+	var cluster kadm.Metadata
+	_ = e.withClient(ctx, cmd.Flags(), func(ctx context.Context, client *kgo.Client) (err error) {
+		cluster, err = kadm.NewClient(client).Metadata(ctx, slices.Collect(maps.Keys(ids))...)
+		return err
+	})
+	for _, topic := range cluster.Topics.Sorted() {
+		deleted := errors.Is(topic.Err, kerr.UnknownTopicOrPartition)
+		recreated := topic.Err == nil && topic.ID != ids[topic.Topic]
+		if deleted || recreated {
+			return fmt.Errorf("%w: the topic %s was deleted while it was being read", errIncomplete, topic.Topic)
+		}
+	}
+	return nil
 }
 
 // reachAnyBroker fails if no broker responds at its advertised address, which means that the addresses are wrong. Some

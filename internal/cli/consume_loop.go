@@ -19,6 +19,9 @@ import (
 // pollTimeout bounds each poll, so that the stop condition is rechecked.
 const pollTimeout = 100 * time.Millisecond
 
+// topicCheckInterval is how often --stop-at-end, while no records arrive, asks whether the topics still exist.
+const topicCheckInterval = 2 * time.Second
+
 // errOutput marks a failure to print.
 var errOutput = errors.New("output")
 
@@ -29,6 +32,8 @@ type consumeLoop struct {
 	notes io.Writer // safe for concurrent use
 	print func(io.Writer, *kgo.Record) error
 	out   *bufio.Writer
+	// checkTopics fails if a topic has been deleted since the command started.
+	checkTopics func(context.Context) error
 
 	c        *consumer.Consumer
 	start    admin.Position // --from
@@ -80,8 +85,13 @@ func (r *consumeLoop) run(ctx context.Context, partitions []consumer.TopicPartit
 		}
 		r.progress.gain(ctx, partitions)
 	}
+	nextTopicCheck := time.Now().Add(topicCheckInterval)
 	for !r.countReached() {
 		if done, err := r.progress.done(r.c); done {
+			// A group revokes the partitions of a deleted topic, which leaves nothing to read, just as at the end.
+			if err == nil && r.progress.lostSome {
+				return r.checkTopics(ctx)
+			}
 			return err
 		}
 		slice, release := context.WithTimeout(ctx, pollTimeout)
@@ -91,6 +101,10 @@ func (r *consumeLoop) run(ctx context.Context, partitions []consumer.TopicPartit
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
+		case idle && r.o.stopAtEnd && time.Now().After(nextTopicCheck):
+			// The consumer waits for a deleted topic to come back, so its end would never be reached.
+			err = r.checkTopics(ctx)
+			nextTopicCheck = time.Now().Add(topicCheckInterval)
 		case idle:
 			continue
 		case err != nil:

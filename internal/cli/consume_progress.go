@@ -33,6 +33,7 @@ type progress struct {
 	// is empty in the middle of a rebalance, which would look like the end.
 	assigned map[consumer.TopicPartition]bool
 	settled  bool // an assignment has been received, and nothing was revoked or lost since
+	lostSome bool // a partition has been revoked or lost at some time
 
 	mu          sync.Mutex
 	ends        map[consumer.TopicPartition]int64
@@ -58,6 +59,7 @@ func (p *progress) gain(_ context.Context, partitions []consumer.TopicPartition)
 func (p *progress) lose(_ context.Context, partitions []consumer.TopicPartition) {
 	for _, tp := range partitions {
 		delete(p.assigned, tp)
+		p.lostSome = true
 	}
 	p.settled = false
 }

@@ -297,7 +297,11 @@ func idempotencePlay(l *lane) {
 	send(other, id, 1, 8, 1)
 	send(other, 700000+int64(l.rng.IntN(1000)), 0, 0, 1)
 	send(other, 800000+int64(l.rng.IntN(1000)), 5, 0, 1)
-	send(other, id, 1, math.MaxInt32, 1)
+	// send would date this batch 24 days ahead. Kafka then rolls the segment before it rejects the batch, and the fetch
+	// below ends at that boundary on Kafka alone.
+	l.do(l.version(0, 3), produceRequest(-1, other, 0, batch(record.BuilderOptions{
+		Producer: &record.Producer{ID: id, Epoch: 1, BaseSequence: math.MaxInt32},
+	}, some(1, stamp)...)))
 	two := append(idempotent(id, 1, 9, 1), idempotent(id, 1, 10, 1)...)
 	l.do(l.version(0, 3), produceRequest(-1, other, 0, two))
 	second := l.fresh("producer")
