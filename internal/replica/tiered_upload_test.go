@@ -29,6 +29,11 @@ func TestR01_zombie_leader_is_fenced(t *testing.T) {
 		c.write(2, 60)
 		c.expectRemote(0, 60)
 		resume()
+		// So far the deposed leader's log agrees with the remote log, so only its epoch keeps it from claiming.
+		settle(10 * time.Second)
+		if owner := c.manifest().Owner.LeaderEpoch; owner != 1 {
+			t.Errorf("expected epoch 1 to keep the manifest, but epoch %d owns it", owner)
+		}
 		c.write(1, 50)
 		c.expectRemote(0, 60)
 		c.expectLog(1, 0, 20, 50)
