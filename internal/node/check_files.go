@@ -27,13 +27,15 @@ func CheckListeners(c *config.Broker) (reports []ListenerReport) {
 			continue
 		}
 		o.Metadata, o.Env = metadata.EmptyImage, n.securityEnv()
-		report := ListenerReport{Name: o.Name}
 		l, err := authn.NewListener(o, c)
-		if report.Err = err; err == nil {
-			report.Warnings = l.Warnings()
-			report.Own, report.Clients = l.Incompatibilities()
-			l.Close()
+		if err != nil {
+			// The node would not start. The other listeners are still checked, so that one run shows every problem.
+			reports = append(reports, ListenerReport{Name: o.Name, Err: err})
+			continue
 		}
+		report := ListenerReport{Name: o.Name, Warnings: l.Warnings()}
+		report.Own, report.Clients = l.Incompatibilities()
+		l.Close()
 		reports = append(reports, report)
 	}
 	return reports

@@ -18,7 +18,7 @@ import (
 func TestFlinkExactlyOnce(t *testing.T) {
 	t.Parallel()
 	if onKafka() {
-		t.Skip("three nodes of Stele")
+		t.Skip("this test kills a node of a Stele cluster, and STELE_INTEROP_TARGET=kafka provides only one Kafka node")
 	}
 	cp, err := appClasses("flink")
 	if err != nil {

@@ -106,6 +106,19 @@ func parseBER(encoded []byte) (_ *berElement, ok bool) {
 	return e, ok && input.Empty()
 }
 
+// readEnd reports whether a constructed element has no more children. If it is indefinite, that is marked by two zero
+// bytes, which readEnd consumes.
+func readEnd(content *cryptobyte.String, indefinite bool) bool {
+	if !indefinite {
+		return content.Empty()
+	}
+	endMarker := []byte{0, 0}
+	if !bytes.HasPrefix(*content, endMarker) {
+		return false
+	}
+	return content.Skip(len(endMarker))
+}
+
 func readBER(input *cryptobyte.String, depth int) (_ *berElement, ok bool) {
 	var tag, first uint8
 	if depth > maxBERDepth || !input.ReadUint8(&tag) || !input.ReadUint8(&first) {
@@ -116,20 +129,20 @@ func readBER(input *cryptobyte.String, depth int) (_ *berElement, ok bool) {
 	if tag&longTag == longTag {
 		return nil, false
 	}
-	// The children of an indefinite element are read from the input itself, up to two zero bytes.
-	content, atEnd := input, func() bool { return bytes.HasPrefix(*input, []byte{0, 0}) && input.Skip(2) }
-	if first != indefiniteLength {
+	// An indefinite element states no length, so its children are read from the input itself.
+	indefinite := first == indefiniteLength
+	content := input
+	if !indefinite {
 		content = new(cryptobyte.String)
-		atEnd = func() bool { return content.Empty() }
 		if !readDefinite(input, first, content) {
 			return nil, false
 		}
 	}
 	if !constructed {
 		e.bytes = *content
-		return e, first != indefiniteLength
+		return e, !indefinite // raw bytes can contain the end marker, so BER requires a length for them
 	}
-	for !atEnd() {
+	for !readEnd(content, indefinite) {
 		child, ok := readBER(content, depth+1)
 		if !ok {
 			return nil, false

@@ -310,9 +310,20 @@ func (e *HandshakeError) Unwrap() error { return e.Err }
 func RejectedByTLS(err error) bool {
 	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
 	_, notTLS := errors.AsType[tls.RecordHeaderError](err)
-	op, _ := errors.AsType[*net.OpError](err)
 	_, expired := errors.AsType[*expiredError](err)
-	return unverified || notTLS || expired || op != nil && (op.Op == "remote error" || op.Op == "local error")
+	return unverified || notTLS || expired || isTLSAlert(err)
+}
+
+// isTLSAlert reports whether one end has sent an alert to abort the connection. Package tls has no error type for that:
+// it returns a net.OpError, as for a network failure, and only the name of the operation differs.
+func isTLSAlert(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	if !ok {
+		return false
+	}
+	sentByPeer := op.Op == "remote error"
+	sentByThisEnd := op.Op == "local error"
+	return sentByPeer || sentByThisEnd
 }
 
 // chainOf parses the certificates of a key pair, all of which have been parsed before.
