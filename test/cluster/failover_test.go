@@ -297,7 +297,12 @@ func TestDescribeToleratesHungBroker(t *testing.T) {
 	}
 	tr.stop(1)
 	tr.stop(2)
-	if r := runAt(addr, "", "cluster", "quorum"); r.status != 1 || !strings.Contains(r.err, "describe the quorum: ") ||
+	// If controller 3 is the leader, it describes the quorum as before until its fetch timeout makes it resign.
+	testutil.Until(t, "the quorum has no leader", func() bool {
+		r = runAt(addr, "", "cluster", "quorum")
+		return r.status != 0
+	})
+	if r.status != 1 || !strings.Contains(r.err, "describe the quorum: ") ||
 		strings.Count(r.out, "missing") != 2 || strings.Count(r.out, " reachable") != 1 {
 		t.Errorf("cluster quorum without a majority: status %d\n%s\n%s", r.status, r.out, r.err)
 	}
