@@ -96,6 +96,7 @@ const (
 	ListenerUnreachable Reason = "listener-unreachable"
 	TooFewReplicas      Reason = "too-few-replicas"
 	VoterReplaced       Reason = "voter-replaced"
+	VoterRolledBack     Reason = "voter-rolled-back"
 	QuorumRecovered     Reason = "quorum-recovered"
 )
 
@@ -224,6 +225,7 @@ var descriptions = map[Reason]string{
 	ListenerUnreachable: "advertised address cannot be reached from this node; check advertised.listeners",
 	TooFewReplicas:      "internal topic has too few replicas for this cluster",
 	VoterReplaced:       "replaced a voter that lost its metadata directory",
+	VoterRolledBack:     "a voter has lost metadata records that it had acknowledged",
 	QuorumRecovered:     "the broker follows a quorum that was rebuilt by stele quorum recover",
 
 	AuthenticationFailed:   "authentication failed",
@@ -269,8 +271,8 @@ var levels = map[Reason]slog.Level{
 	NoReplicaInSync: slog.LevelWarn, BelowMinISR: slog.LevelWarn, LogRecovered: slog.LevelWarn,
 	ReplicaAwaited:      slog.LevelWarn,
 	ListenerUnreachable: slog.LevelWarn, TooFewReplicas: slog.LevelWarn, VoterReplaced: slog.LevelWarn,
-	QuorumRecovered: slog.LevelWarn,
-	DiskFilling:     slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
+	QuorumRecovered: slog.LevelWarn, VoterRolledBack: slog.LevelWarn,
+	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
 	SegmentDamaged: slog.LevelWarn, SegmentUnrepaired: slog.LevelError,

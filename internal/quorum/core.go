@@ -47,6 +47,7 @@ type Core struct {
 	extraPeers    map[uint64]Voter      // peers seen before the voter set was known, by raft ID
 	voterTimes    map[uint64]voterTimes // other voters' activity in this term, by raft ID
 	successors    map[uint64]successor  // by the raft id of the voter that each may replace
+	rejections    map[uint64]int        // by raft ID; see checkForRollback
 	ticks         uint64                // raft ticks since the start
 }
 
@@ -99,7 +100,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	}
 	c := &Core{
 		o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{},
-		voterTimes: map[uint64]voterTimes{},
+		voterTimes: map[uint64]voterTimes{}, rejections: map[uint64]int{},
 	}
 	c.successors = map[uint64]successor{}
 	store.waitForDiskSpace, store.onDiskSpace = c.waitForDiskSpace, func() { c.full.Store(false) }
@@ -336,6 +337,7 @@ func (c *Core) noteLeaderChange() (changed bool) {
 	c.observers.forget()
 	clear(c.voterTimes)
 	clear(c.successors)
+	clear(c.rejections)
 	c.abandonChange()
 	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0,
 		"fromLeader", s.LeaderID,

@@ -279,7 +279,7 @@ func (n *node) step(m *pb.Message) error {
 		return nil
 	}
 	return guard(func() error {
-		err := n.raft.Step(m)
+		err := n.raft.Step(n.withSafeCommit(m))
 		if errors.Is(err, raft.ErrStepPeerNotFound) || errors.Is(err, raft.ErrStepLocalMsg) ||
 			errors.Is(err, raft.ErrProposalDropped) {
 			return nil

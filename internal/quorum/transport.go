@@ -61,6 +61,9 @@ func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 				"type", m.GetType().String())
 			continue
 		}
+		if err := c.checkForRollback(m); err != nil {
+			return err
+		}
 		if err := c.node.step(m); err != nil {
 			return err
 		}

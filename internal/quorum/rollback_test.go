@@ -1,0 +1,60 @@
+package quorum
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// The leader stays the same, and so remembers that the follower has acknowledged the later entries.
+func TestAFollowerThatIsPutBackFromASnapshotCatchesUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		tc := newTestCluster(t, Config{})
+		defer tc.close()
+		tc.change("a", "1")
+		tc.agree()
+		leader, _ := tc.leader()
+		follower := leader%3 + 1
+		snapshot := tc.disks[follower].CrashClone(vfs.LoseNothing, 0)
+		for i := range 5 {
+			tc.change("a", fmt.Sprint(i+2))
+		}
+		tc.agree()
+
+		tc.kill(follower)
+		tc.disks[follower] = snapshot
+		tc.start(follower)
+		tc.change("a", "7")
+		tc.agree()
+	})
+}
+
+// The snapshot ends with entries that were never committed, at indexes where the leader has other, committed ones.
+func TestAVoterThatIsPutBackDoesNotCommitEntriesThatWereReplaced(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		tc := newTestCluster(t, Config{})
+		defer tc.close()
+		tc.change("a", "1")
+		tc.agree()
+		deposed, h := tc.leader()
+		tc.network.setCut(deposed, true)
+		for i := range 20 {
+			go func() { _, _ = setConfig(t, h, "b", fmt.Sprint(i+100)) }()
+			synctest.Wait()
+		}
+		snapshot := tc.disks[deposed].CrashClone(vfs.LoseNothing, 0)
+		tc.leader(deposed)
+		tc.network.setCut(deposed, false)
+		tc.agree()
+
+		tc.kill(deposed)
+		tc.disks[deposed] = snapshot
+		tc.start(deposed)
+		tc.change("a", "2")
+		tc.agree()
+	})
+}
