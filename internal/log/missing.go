@@ -37,10 +37,9 @@ func missingFiles(names []string, logStart int64, exactStart bool) (missing []in
 		if found || at == len(present) || present[at] <= logStart {
 			continue
 		}
-		// A deletion or a compaction that is in progress, or was interrupted, has renamed the .log file first.
-		_, deleted := slices.BinarySearch(names, logName(base)+deletedSuffix)
+		// A compaction that is in progress, or was interrupted, has yet to give the new .log file its name.
 		_, swapped := slices.BinarySearch(names, logName(base)+swapSuffix)
-		if !deleted && !swapped {
+		if !wasDeleted(names, base) && !swapped {
 			missing = append(missing, base)
 		}
 	}
@@ -52,6 +51,21 @@ func missingFiles(names []string, logStart int64, exactStart bool) (missing []in
 		missing = slices.Insert(missing, 0, logStart) // its indexes are gone too
 	}
 	return missing
+}
+
+// wasDeleted reports whether a renamed .log file shows that the segment at base was deleted on purpose, although a power
+// loss may have undone the renaming of its indexes. names are the sorted files of a partition directory.
+func wasDeleted(names []string, base int64) bool {
+	has := func(name string) bool {
+		_, found := slices.BinarySearch(names, name)
+		return found
+	}
+	// Compaction leaves the renamed files of the old segment next to the new one, which has the same base offset. They
+	// say nothing about the new segment, unless another compaction is about to replace it.
+	hasSuccessor := has(timeName(base)) && has(timeName(base)+deletedSuffix) &&
+		has(indexName(base)) && has(indexName(base)+deletedSuffix)
+	swapping := slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, swapSuffix) })
+	return has(logName(base)+deletedSuffix) && (!hasSuccessor || swapping)
 }
 
 // everCompacted reports whether the cleaner has rewritten segments of a log, or of the log that it was copied from.
@@ -175,7 +189,7 @@ func trimEpochsOfDeleted(fsys vfs.FS, dir string, names []string) error {
 		base, ok := fileOffset(name)
 		switch {
 		case ok && name == logName(base)+deletedSuffix:
-			deleted = true
+			deleted = deleted || wasDeleted(names, base)
 		case ok && (name == logName(base) || name == logName(base)+swapSuffix):
 			if !deleted || slices.Contains(names, remoteMarker) {
 				return nil
@@ -240,7 +254,7 @@ func removeIndexesOfDeleted(fsys vfs.FS, dir string, names []string) error {
 	removed := false
 	for _, name := range names {
 		base, ok := fileOffset(name)
-		if !ok || !strings.HasSuffix(name, ".log"+deletedSuffix) {
+		if !ok || name != logName(base)+deletedSuffix || !wasDeleted(names, base) {
 			continue
 		}
 		if has(logName(base)) || has(logName(base)+swapSuffix) {

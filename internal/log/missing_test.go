@@ -59,6 +59,12 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 		"first one with its indexes": {CleanupDelete, 0, removeAll},
 		"first one, after a crash":   {CleanupDelete, 0, removeAll},
 		"compacted log":              {CleanupCompact, 1, func(x *tester, base int64) { x.remove(logName(base)) }},
+		"just after its compaction": {CleanupCompact, 1, func(x *tester, base int64) {
+			for _, name := range []string{indexName(base), timeName(base), logName(base)} {
+				x.put(name+deletedSuffix, nil)
+			}
+			x.remove(logName(base))
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			intact, x := fourSegments(t), fourSegments(t).close()
