@@ -198,9 +198,23 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoc
 			Partition: p, Response: core.FollowResponse{Diverging: true}, Step: core.FollowTruncate, Leader: diverging,
 			Truncation: &truncation,
 		})
-		p.logTruncation(q, pos, truncation.To, diverging)
+		p.logTruncation(q, pos, p.batchStart(truncation.To), diverging)
 		return p.truncateDiverged(p.log(), truncation.To, "the leader's history differs")
 	})
+}
+
+// batchStart returns where a truncation to offset ends the log. In a diverged log, the leader's offset may be inside a
+// batch, which is then removed whole.
+func (p *Partition) batchStart(offset int64) int64 {
+	v := p.log().View()
+	defer v.Release()
+	start := offset
+	// If the batch is damaged or not local, offset is the best estimate.
+	_ = v.Scan(offset, offset+1, func(b record.Batch) error {
+		start = min(start, b.BaseOffset())
+		return nil
+	})
+	return start
 }
 
 // logTruncation logs and counts an upcoming truncation. Truncating below the high watermark loses committed records,
@@ -229,9 +243,10 @@ func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.Foll
 		pos := p.Positions()
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
-			p.m.events.countTruncation(pos, to)
+			newEnd := p.batchStart(to)
+			p.m.events.countTruncation(pos, newEnd)
 			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id,
-				"from", pos.End, "to", to,
+				"from", pos.End, "to", newEnd,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.truncateDiverged(p.log(), to, "the leader's log ends earlier")
 		case core.RangeStartOver:
