@@ -204,6 +204,30 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	}
 }
 
+// giveUpDamagedReplicas follows the advice for a partition that waits for a replica whose files are damaged, because the
+// controller cannot know that the other replicas lost nothing in their crashes. The election must still lose nothing.
+func (a *admin) giveUpDamagedReplicas(ctx context.Context) {
+	if !a.w.damagedFiles || a.w.nodesReady() != nil {
+		return
+	}
+	req := kmsg.NewPtrElectLeadersRequest()
+	req.ElectionType, req.TimeoutMillis = 1, 3000
+	a.w.mu.Lock()
+	for _, t := range a.w.decided.names {
+		for _, p := range t.partitions {
+			one := a.w.replicaAt(a.w.fragile, t.id, p.id)
+			if !t.deleted && p.leader < 0 && one != nil && one.Err() != nil {
+				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
+			}
+		}
+	}
+	a.w.mu.Unlock()
+	if len(req.Topics) > 0 {
+		a.w.lines.logf("the operator gives up the damaged replicas of %v", req.Topics)
+		a.requestElections(ctx, req)
+	}
+}
+
 // requestElections sends req, and tells the oracle of the losses that the operator accepts with it.
 func (a *admin) requestElections(ctx context.Context, req *kmsg.ElectLeadersRequest) {
 	a.w.mu.Lock()

@@ -30,8 +30,6 @@ const (
 	resultPrefix = "\nresult: "
 	// replayEnv is set by test/sim/replay.
 	replayEnv = "STELE_SIM_REPLAY"
-	// faultsEnv names the unfinishedFaults to add.
-	faultsEnv = "FAULTS"
 )
 
 type result struct {
@@ -92,7 +90,7 @@ func runSeed(t *testing.T, seed int) (trace []byte, r result) {
 	if os.Getenv(replayEnv) != "" {
 		cmd.Env = []string{"GOMAXPROCS=1", "GOGC=off", "GODEBUG=asyncpreemptoff=1,memprofilerate=0"}
 	}
-	cmd.Env = append(cmd.Env, fmt.Sprint(workerEnv, "=", seed), faultsEnv+"="+os.Getenv(faultsEnv))
+	cmd.Env = append(cmd.Env, fmt.Sprint(workerEnv, "=", seed))
 	output, err := cmd.CombinedOutput()
 	trace, rest, _ := bytes.Cut(output, []byte(resultPrefix))
 	if json.NewDecoder(bytes.NewReader(rest)).Decode(&r) != nil || err != nil && r.Failure == "" {

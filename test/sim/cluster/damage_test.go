@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"path"
@@ -46,8 +45,6 @@ func (p *planner) rollBack(h *host) {
 		h = p.hosts[p.fragile-1]
 	}
 	clean, age, pause := p.rng.IntN(2) == 0, 5*time.Second+p.upTo(40*time.Second), p.upTo(5*time.Second)
-	// A voter that forgets its vote or its log breaks an assumption of raft.
-	keepMetadata := h.id <= p.controllers && !p.has(voterRolledBack)
 	p.add("node put back from a snapshot", func() {
 		p.running.Go(func() {
 			var snapshot *vfs.Mem
@@ -58,7 +55,11 @@ func (p *planner) rollBack(h *host) {
 			if !sleep(p.faulty, age) {
 				return
 			}
-			p.lines.logf("node %d is put back", h.id)
+			keepMetadata := h.id <= p.controllers && !p.votersAgree()
+			p.lines.logf("node %d is put back, except for its metadata log: %v", h.id, keepMetadata)
+			if h.id <= p.controllers && !keepMetadata {
+				p.coverage.hit("faults: a voter lost the end of its metadata log")
+			}
 			h.crashFor(h.now(), vfs.LoseNothing, true, pause, func() {
 				if keepMetadata {
 					must(snapshot.RemoveAll("/meta"))
@@ -69,6 +70,47 @@ func (p *planner) rollBack(h *host) {
 			})
 		})
 	}, "node %d, after a clean shutdown %v, %s later for %s", h.id, clean, age, pause)
+}
+
+// votersAgree reports whether three voters are in the same epoch and have the same metadata log. Only then can one of
+// them lose its vote and its latest entries without harm. Otherwise it can form a majority with a voter that never had
+// them, and neither can tell that from a quorum whose third member has failed.
+func (w *world) votersAgree() bool {
+	type state struct {
+		epoch int32
+		end   int64
+	}
+	states := map[state]bool{}
+	for _, h := range w.hosts[:w.controllers] {
+		n := h.node()
+		if n == nil || n.Quorum() == nil {
+			return false
+		}
+		status, end := n.Quorum().Status(), h.metadataEnd()
+		if len(status.Voters) < 3 || status.LeaderID < 0 || status.HighWatermark != end {
+			return false
+		}
+		states[state{status.LeaderEpoch, end}] = true
+	}
+	return len(states) == 1
+}
+
+// metadataEnd returns the end offset of the metadata log on the host's disk, or 0 if it has no batch.
+func (h *host) metadataEnd() (end int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, name := range walk(h.disks, "/meta") {
+		if !strings.HasSuffix(name, ".log") {
+			continue
+		}
+		raw, _ := vfs.ReadFile(h.disks, name) // a segment that was deleted meanwhile is not the last one
+		// A torn batch ends the log.
+		_ = readBatches(raw, false, func(b *readBatch) error {
+			end = max(end, b.last+1)
+			return nil
+		})
+	}
+	return end
 }
 
 // walk returns the files and directories below dir, each directory before its content.
@@ -250,15 +292,4 @@ func (r *remoteTier) operatorBucket() tier.Bucket {
 	operator := &host{w: r.w, id: clientHost}
 	operator.process = &process{h: operator, ctx: context.Background()}
 	return tier.Bucket{Store: storeClient{r, operator.process}, ClusterID: clusterID}
-}
-
-// optionalFaults returns the faults that the environment variable FAULTS adds, separated by commas.
-func optionalFaults() []string {
-	names := strings.FieldsFunc(os.Getenv(faultsEnv), func(r rune) bool { return r == ',' })
-	for _, name := range names {
-		if !slices.Contains(unfinishedFaults, name) {
-			panic(fmt.Sprintf("%s has %q, which is none of %q", faultsEnv, name, unfinishedFaults))
-		}
-	}
-	return names
 }

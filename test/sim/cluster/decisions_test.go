@@ -28,8 +28,9 @@ type decisions struct {
 
 // place is a segment of one controller's metadata log. decisions.places has the number of its bytes that were read.
 type place struct {
-	host int
-	file string
+	host  int
+	wiped time.Time // a disk that was replaced or put back has other files under the same names
+	file  string
 }
 
 type brokerState struct {
@@ -95,7 +96,7 @@ func (d *decisions) follow() error {
 			continue
 		}
 		h.mu.Lock()
-		disks := h.disks
+		disks, wiped := h.disks, h.wiped
 		h.mu.Unlock()
 		const dir = "/meta/__cluster_metadata-0/"
 		entries, _ := disks.ReadDir(dir) // a missing directory has no records
@@ -103,7 +104,7 @@ func (d *decisions) follow() error {
 			if !strings.HasSuffix(e.Name(), ".log") {
 				continue
 			}
-			if err := d.read(disks, place{h.id, dir + e.Name()}, n.Quorum().Status().HighWatermark); err != nil {
+			if err := d.read(disks, place{h.id, wiped, dir + e.Name()}, n.Quorum().Status().HighWatermark); err != nil {
 				return err
 			}
 		}

@@ -50,7 +50,7 @@ func (w *world) plan() []fault {
 			p.addPartition()
 		case n < 15 && w.damagedFiles:
 			p.damageFile()
-		case n >= 96 && w.tiering && w.lossless && w.has(manifestDamaged):
+		case n >= 96 && w.tiering && w.lossless:
 			p.damageManifest()
 		}
 	}

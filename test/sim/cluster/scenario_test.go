@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
@@ -35,26 +34,14 @@ type scenario struct {
 	settings      []string // override those of nodeConfig
 }
 
-// The names of the disasters, and of other faults that FAULTS can add.
+// The names of the disasters.
 const (
-	allRolledBack   = "rollback"
-	cloned          = "clone"
-	restored        = "restore"
-	quorumLost      = "quorum-loss"
-	objectDamaged   = "object"
-	fileDamaged     = "file"
-	manifestDamaged = "manifest"
-	voterRolledBack = "voter-rollback"
+	allRolledBack = "rollback"
+	cloned        = "clone"
+	restored      = "restore"
+	quorumLost    = "quorum-loss"
+	objectDamaged = "object"
 )
-
-// unfinishedFaults are left out unless FAULTS names them, because some seeds fail with them. docs/design/testing.md says
-// why.
-var unfinishedFaults = []string{allRolledBack, cloned, objectDamaged, fileDamaged, manifestDamaged, voterRolledBack}
-
-// has reports whether a fault may be injected.
-func (scenario) has(fault string) bool {
-	return !slices.Contains(unfinishedFaults, fault) || slices.Contains(optionalFaults(), fault)
-}
 
 const orphanCheckInterval = 40 * time.Second
 
@@ -120,13 +107,13 @@ func newScenario(seed uint64) scenario {
 	}
 	s.shareGroups = chance(60)
 	add(s.shareGroups, shareSettings...)
-	s.damagedFiles = chance(50) && s.lossless && s.has(fileDamaged)
+	s.damagedFiles = chance(50) && s.lossless
 	add(s.bitRot || s.damagedFiles, fmt.Sprint("log.scrub.interval.ms=", scrubInterval.Milliseconds()))
 	disaster := pick(rng, "", "", "", allRolledBack, quorumLost)
 	if s.tiering {
 		disaster = pick(rng, allRolledBack, allRolledBack, cloned, restored, quorumLost, objectDamaged)
 	}
-	if s.lossless && s.has(disaster) {
+	if s.lossless {
 		s.disaster = disaster
 	}
 	return s
