@@ -308,10 +308,16 @@ func (k *snapshotter) checkDir(now time.Time) error {
 	return nil
 }
 
-// maintain runs the directory check and delayed deletions, and starts a snapshot if one is due.
+// maintain runs the directory check and delayed deletions, checkpoints the commit index, and starts a snapshot if one
+// is due.
 func (c *Core) maintain(now time.Time) error {
 	if err := errors.Join(c.snapshotter.checkDir(now), c.snapshotter.sweep(now)); err != nil {
 		return err
+	}
+	if len(c.node.voters) == 1 { // no other voter could supply entries that this one loses
+		if err := c.node.store.checkpointCommit(now); err != nil {
+			return err
+		}
 	}
 	// Do not wait for proposals in flight: they may need the vote of a new voter, which needs this snapshot first.
 	if !c.machine.controller.CommittedInTransaction() && c.snapshotter.due(now) &&

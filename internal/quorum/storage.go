@@ -26,6 +26,8 @@ const (
 	recentBytes = 4 << 20
 	// scanBytes is how much of the log is read at a time.
 	scanBytes = 1 << 20
+	// commitCheckpointInterval is the minimum time between two writes of checkpointCommit.
+	commitCheckpointInterval = 5 * time.Second
 )
 
 // TopicID is the id of the metadata topic.
@@ -45,7 +47,9 @@ type storage struct {
 	state state // as on disk, except that commit may be ahead
 	// durableCommit is a commit index that is known to be on disk.
 	durableCommit uint64
-	runs          runs
+	// commitCheckpointed is when checkpointCommit last wrote the commit index.
+	commitCheckpointed time.Time
+	runs               runs
 	// lastTimestamp is the last batch's timestamp, which the next control batch inherits.
 	lastTimestamp int64
 	// highWatermark is the value last set on the log.
@@ -552,6 +556,24 @@ func positionAfter(p position, batch record.Batch, term uint64) position {
 // persistCommit writes the commit index, which save persists only with a new term or vote, so that entries can be
 // applied immediately after a restart.
 func (s *storage) persistCommit() error { return writeState(s.fs, s.dir, &s.state) }
+
+// checkpointCommit writes the commit index if it has advanced and commitCheckpointInterval has passed. Without it, a log
+// that is damaged after a crash would be truncated like a torn write, back to the start of the term or the last snapshot,
+// and the topics created since would be forgotten.
+func (s *storage) checkpointCommit(now time.Time) error {
+	if s.state.commit <= s.durableCommit || now.Sub(s.commitCheckpointed).Abs() < commitCheckpointInterval {
+		return nil
+	}
+	s.commitCheckpointed = now
+	err := s.persistCommit()
+	if log.IsFull(err) {
+		return nil // the next interval tries again; waiting for space would stop the controller
+	}
+	if err == nil {
+		s.durableCommit = s.state.commit
+	}
+	return err
+}
 
 // snapshotTaken records the completed snapshot at pos as the latest.
 func (s *storage) snapshotTaken(pos position, membership *pb.ConfState, voters []Voter) error {
