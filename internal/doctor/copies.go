@@ -136,7 +136,7 @@ func (s *snapshot) checkDiscarded() []Finding {
 			continue
 		}
 		for _, d := range b.Status.Discarded {
-			if d.Requested {
+			if d.Requested || d.Lost {
 				continue
 			}
 			place := fmt.Sprint("on broker ", b.Broker.Broker)
@@ -154,6 +154,34 @@ func (s *snapshot) checkDiscarded() []Finding {
 	slices.Sort(f.Evidence)
 	f.Summary = fmt.Sprintf("committed records were removed from %s, and a copy is still kept",
 		display.Plural(len(f.Partitions), "partition"))
+	return []Finding{f}
+}
+
+// checkLost reports committed records that a partition's only replica lacked when it started.
+func (s *snapshot) checkLost() []Finding {
+	f := Finding{
+		Check: RecordsLost, Severity: Critical, Fix: "stele events --kind truncation",
+		Advice: "new records get these offsets, so write the lost ones again and check the consumers that had read " +
+			"them; more replicas or flush.messages=1 protect against a power loss; " +
+			"`stele discarded purge` ends this finding",
+	}
+	for _, b := range s.brokers {
+		if b.Status == nil {
+			continue
+		}
+		for _, d := range b.Status.Discarded {
+			if d.Lost {
+				f.concerns(b.Broker.Broker, Partition{d.Topic, d.Partition})
+				f.Evidence = append(f.Evidence,
+					fmt.Sprintf("%s on broker %d: %s", offsetsOf(d.Topic, d.Partition, d.From, d.To), b.Broker.Broker, d.Cause))
+			}
+		}
+	}
+	if f.Nodes == nil {
+		return nil
+	}
+	slices.Sort(f.Evidence)
+	f.Summary = "committed records of " + display.Plural(len(f.Partitions), "partition") + " are lost"
 	return []Finding{f}
 }
 

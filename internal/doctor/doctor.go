@@ -47,6 +47,7 @@ const (
 	SecondWriter        = "second-writer"
 	RemoteConflict      = "remote-conflict"
 	RemoteDamaged       = "remote-damaged"
+	RecordsLost         = "records-lost"
 	RecordsDiscarded    = "records-discarded"
 	RetentionPaused     = "retention-paused"
 	HangingTransaction  = "hanging-transaction"
@@ -64,7 +65,7 @@ func Checks() []string {
 	return []string{
 		NoController, DiskOffline, DiskFull, BrokerDown, BrokerUnresponsive, BrokerIsolated, AddressUnreachable,
 		TooFewBrokers, NoVote, VoterDown, CertificateExpiring, Leaderless, UnderMinISR, UnderReplicated, UnsafeToStop,
-		SegmentDamaged, SecondWriter, RemoteConflict, RemoteDamaged, RecordsDiscarded, RetentionPaused,
+		SegmentDamaged, SecondWriter, RemoteConflict, RemoteDamaged, RecordsLost, RecordsDiscarded, RetentionPaused,
 		HangingTransaction, DiskFilling, UploadLag, RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 	}
 }
@@ -207,7 +208,7 @@ func (s *snapshot) diagnose() Report {
 		}
 		found = slices.Concat(found, s.checkDisks(), s.checkCertificates(), s.checkTransactions(), s.checkUploads(),
 			s.checkRetention(), s.checkStreams(), s.checkSecondWriter(), s.checkRemoteLogs(), s.checkDiscarded(),
-			s.checkRetentionPause())
+			s.checkLost(), s.checkRetentionPause())
 	}
 	order := Checks()
 	slices.SortStableFunc(found, func(a, b Finding) int {

@@ -107,7 +107,7 @@ type logDir struct {
 	mu      sync.Mutex
 	offline error // cause of the failure; nil while online
 	// Contents of the checkpoint files.
-	recoveryPoints, logStarts, highWatermarks, cleanedTo map[kafka.TopicPartition]int64
+	recoveryPoints, logStarts, highWatermarks, cleanedTo, topicIDs map[kafka.TopicPartition]int64
 	// a partition missing from recoveryPoints was never flushed
 	pointsComplete   bool
 	clean            bool
@@ -117,6 +117,8 @@ type logDir struct {
 	// partitions on disk that failed to open
 	unopened map[kafka.TopicPartition]bool
 	writeMu  sync.Mutex // serializes checkpoint writes
+	// topicIDsStale is set if a log was added since TopicIDCheckpoint was written.
+	topicIDsStale atomic.Bool
 	// flushSlots is a semaphore for deferred flushes.
 	flushSlots chan struct{}
 	// requests counts calls of savePositions; saved is the count covered by the last write.
@@ -265,6 +267,9 @@ func (d *Dirs) readDir(ld *logDir) error {
 		}
 		*c.content = got
 	}
+	if err := d.compareLogStartCopy(ld); err != nil {
+		return err
+	}
 	return d.foundPositions(ld)
 }
 
@@ -274,9 +279,10 @@ type checkpoint struct {
 	content *map[kafka.TopicPartition]int64
 }
 
-func (ld *logDir) checkpoints() [4]checkpoint {
-	return [4]checkpoint{{RecoveryPointCheckpoint, &ld.recoveryPoints}, {LogStartCheckpoint, &ld.logStarts},
-		{HighWatermarkCheckpoint, &ld.highWatermarks}, {CleanerCheckpoint, &ld.cleanedTo}}
+func (ld *logDir) checkpoints() [5]checkpoint {
+	return [5]checkpoint{{RecoveryPointCheckpoint, &ld.recoveryPoints}, {LogStartCheckpoint, &ld.logStarts},
+		{HighWatermarkCheckpoint, &ld.highWatermarks}, {CleanerCheckpoint, &ld.cleanedTo},
+		{TopicIDCheckpoint, &ld.topicIDs}}
 }
 
 // foundPositions sets pointsComplete, unless the directory has partitions but no recovery point checkpoint. It writes
@@ -674,6 +680,9 @@ func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) erro
 	// Omit the marker if any log still needs recovery.
 	if len(errs) > 0 || !complete || unrecovered {
 		return errors.Join(errs...)
+	}
+	if err := d.writeLogStartCopy(ld, brokerEpoch); err != nil {
+		return err
 	}
 	return vfs.WriteFileAtomic(d.o.FS, filepath.Join(ld.path, CleanShutdownName), formatCleanShutdown(brokerEpoch))
 }

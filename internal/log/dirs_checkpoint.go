@@ -43,8 +43,12 @@ func (d *Dirs) saveHighWatermarks(ld *logDir) error {
 	return d.writeHighWatermarks(ld)
 }
 
-// writeHighWatermarks writes the high watermark checkpoint. The caller holds writeMu.
+// writeHighWatermarks writes the high watermark checkpoint, after the topic IDs that its entries belong to. The caller
+// holds writeMu.
 func (d *Dirs) writeHighWatermarks(ld *logDir) error {
+	if err := d.writeTopicIDs(ld); err != nil {
+		return err
+	}
 	return d.saveCheckpoint(ld, HighWatermarkCheckpoint, &ld.highWatermarks, func(l *Log) (int64, bool) {
 		return l.cur.Load().HighWatermark, true
 	})

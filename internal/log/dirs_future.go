@@ -218,6 +218,7 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	delete(d.futures, tp)
 	d.logs[tp], d.sorted = l, nil
 	d.mu.Unlock()
+	to.topicIDsStale.Store(true)
 	from.count.Add(-1)
 	install(l)
 	old.abandon()

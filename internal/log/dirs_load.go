@@ -37,6 +37,8 @@ type Verdict struct {
 	Assigned string
 	// Required is set if an election may rely on this replica having every committed record.
 	Required bool
+	// OnlyReplica is set if the partition has no replica on another broker.
+	OnlyReplica bool
 	// LastCopy becomes Options.LastCopy.
 	LastCopy bool
 	// Unusable, if not nil, prevents a kept log from being opened. Its files and checkpoints are preserved.
@@ -120,6 +122,7 @@ func (d *Dirs) Load(
 	if err := d.resolveDuplicates(found, judge); err != nil {
 		return nil, err
 	}
+	d.addMissingDirs(found, judge)
 	for _, ld := range d.dirs {
 		all, ok := found[ld]
 		if !ok || ld.failure() != nil {
@@ -200,14 +203,12 @@ func (d *Dirs) loadDir(
 		d.o.Logger.Warn("ignoring stray partition directory", "dir", path)
 		return tp, nil
 	}
-	id, unreadable := ReadPartitionMetadata(d.o.FS, path)
-	if diskFailed(unreadable) {
+	id, unreadable := d.identify(ld, tp, judge)
+	if failure, ok := errors.AsType[*StorageError](unreadable); ok {
 		ld.mu.Lock()
 		ld.unopened[tp] = true
 		ld.mu.Unlock()
-		return tp, d.reportOpen(ld, &StorageError{
-			Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true,
-		})
+		return tp, d.reportOpen(ld, failure)
 	}
 	if unreadable != nil {
 		id = [16]byte{} // unknown topic ID
@@ -271,6 +272,7 @@ func (d *Dirs) add(ld *logDir, l *Log) (other *Log, ok bool) {
 		l.closeFiles()
 		return other, false
 	}
+	ld.topicIDsStale.Store(true)
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 	delete(ld.unopened, l.tp())

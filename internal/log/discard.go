@@ -3,6 +3,7 @@ package log
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"io"
 	"path/filepath"
 	"slices"
@@ -57,6 +58,8 @@ type Discarded struct {
 	Cause string `json:"cause"`
 	// Requested is set if a user asked for their removal, by deleting the topic.
 	Requested bool `json:"requested,omitempty"`
+	// Lost is set if the records were gone before they could be kept. Dir then has only this note.
+	Lost bool `json:"lost,omitempty"`
 	// Dir has the segment files.
 	Dir string `json:"-"`
 }
@@ -80,13 +83,40 @@ type discarding struct {
 // startDiscarding durably creates a directory for the records [from, to). It returns nil if they are not to be kept or
 // the disk is full, because a replica must be able to truncate without free space. The caller holds mu.
 func (l *Log) startDiscarding(from, to, bytes int64, cause string) (*discarding, error) {
-	if bytes <= 0 || !l.keepsDiscarded() {
+	if bytes <= 0 {
 		return nil, nil
 	}
-	note := Discarded{
-		Topic: l.o.Topic, Partition: l.o.Partition, From: from, To: to, Bytes: bytes, Time: l.now().UnixMilli(),
-		Cause: cause, Dir: filepath.Join(l.logDir, suffixedName(l.tp(), deleteSuffix)),
+	return l.saveNote(Discarded{From: from, To: to, Bytes: bytes, Cause: cause})
+}
+
+// ReportLostRecords records that the committed offsets from the log end offset up to highWatermark are lost, if there
+// are any. Call it when the log is about to assign those offsets again. It emits EventRecovered, and Dirs.Discarded
+// lists the loss for the grace period. An I/O error other than a full disk takes the directory offline.
+func (l *Log) ReportLostRecords(highWatermark int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil || highWatermark <= l.leo {
+		return err
 	}
+	const cause = "the only replica had lost them when it started"
+	l.event(Event{
+		Kind: EventRecovered, From: highWatermark, To: l.leo, Committed: true,
+		Cause: fmt.Sprintf("the committed records at offsets %d to %d are gone: %s", l.leo, highWatermark-1, cause),
+	})
+	if _, err := l.saveNote(Discarded{From: l.leo, To: highWatermark, Cause: cause, Lost: true}); err != nil {
+		return l.offline("record lost offsets", err)
+	}
+	return nil
+}
+
+// saveNote adds the partition, the time and a new directory to note, and durably writes it there. It returns nil if
+// there is no grace period or no disk space. The caller holds mu.
+func (l *Log) saveNote(note Discarded) (*discarding, error) {
+	if !l.keepsDiscarded() {
+		return nil, nil
+	}
+	note.Topic, note.Partition, note.Time = l.o.Topic, l.o.Partition, l.now().UnixMilli()
+	note.Dir = filepath.Join(l.logDir, suffixedName(l.tp(), deleteSuffix))
 	err := l.o.FS.MkdirAll(note.Dir, 0o755)
 	if err == nil {
 		err = vfs.WriteFileAtomic(l.o.FS, filepath.Join(note.Dir, discardedNote), note.encode())

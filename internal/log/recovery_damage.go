@@ -14,11 +14,13 @@ import (
 // before a truncation, so no crash leaves a log that ends below it; protectFlushed enforces that. The other checks in
 // this file only find the first batch that cannot be trusted.
 
-// DamagedFlushedError is the cause of the *CorruptError of a log that Options.LastCopy keeps from being truncated. Its
-// fields describe the log as it would be without the damage. LastEpoch is -1 if unknown.
+// DamagedFlushedError is the cause of the *CorruptError of a log that Options.LastCopy keeps from being truncated.
 type DamagedFlushedError struct {
+	// EndOffset and LastEpoch describe the log as it would be without the damage. LastEpoch is -1 if unknown.
 	EndOffset int64
 	LastEpoch int32
+	// From and To are the offsets [From, To) of the first run of damaged or missing batches.
+	From, To int64
 }
 
 func (*DamagedFlushedError) Error() string {
@@ -141,33 +143,43 @@ func (d *loader) protectFlushed(i int, invalid int64) error {
 	case !l.o.LastCopy:
 		return d.keepCopies(i)
 	}
-	end, lastEpoch, err := d.lastIntact(i, valid.size, valid.end)
+	intact, err := d.intactAfter(i, valid.size, valid.end)
 	if err != nil {
 		return err
 	}
-	end = max(end, l.o.RecoveryPoint)
-	if e, ok := l.epochs.ForOffset(end - 1); ok {
-		lastEpoch = max(lastEpoch, e)
+	damage := &DamagedFlushedError{
+		EndOffset: max(intact.end, l.o.RecoveryPoint), LastEpoch: intact.lastEpoch, From: max(valid.end, l.o.LogStart),
 	}
-	return &CorruptError{
-		Dir: l.o.Dir, Segment: logName(base), Offset: valid.end, Err: &DamagedFlushedError{end, lastEpoch},
+	if e, ok := l.epochs.ForOffset(damage.EndOffset - 1); ok {
+		damage.LastEpoch = max(damage.LastEpoch, e)
 	}
+	damage.To = damage.EndOffset
+	if intact.first > damage.From {
+		damage.To = intact.first
+	}
+	return &CorruptError{Dir: l.o.Dir, Segment: logName(base), Offset: valid.end, Err: damage}
 }
 
-// lastIntact returns the end offset and leader epoch of the last intact batch after the invalid one at pos of segment i,
-// or offset and -1 if there is none.
-func (d *loader) lastIntact(i int, pos, offset int64) (end int64, lastEpoch int32, err error) {
-	end, lastEpoch = offset, record.NoLeaderEpoch
+// intactBatches describes the intact batches that follow an invalid one.
+type intactBatches struct {
+	first     int64 // the base offset of the first, or -1 if there is none
+	end       int64 // the offset after the last, or that of the invalid batch if there is none
+	lastEpoch int32 // the highest leader epoch, or -1
+}
+
+// intactAfter finds the intact batches after the invalid one at pos of segment i, which should have begun at offset.
+func (d *loader) intactAfter(i int, pos, offset int64) (intactBatches, error) {
+	found := intactBatches{first: -1, end: offset, lastEpoch: record.NoLeaderEpoch}
 	for k, seg := range d.segs[i:] {
 		size, err := seg.file.Size()
 		if err != nil {
-			return 0, 0, err
+			return found, err
 		}
 		batches := &batchScanner{file: seg.file, end: size}
 		for invalid := k == 0; ; {
 			if invalid {
-				if pos, _, err = findIntact(seg.file, pos, size, end, seg.base+math.MaxInt32); err != nil {
-					return 0, 0, err
+				if pos, _, err = findIntact(seg.file, pos, size, found.end, seg.base+math.MaxInt32); err != nil {
+					return found, err
 				}
 				batches = &batchScanner{file: seg.file, pos: pos, end: size}
 			}
@@ -177,13 +189,17 @@ func (d *loader) lastIntact(i int, pos, offset int64) (end int64, lastEpoch int3
 				break
 			}
 			if invalid = errors.Is(err, errTorn); err == nil {
-				end, lastEpoch = max(end, b.NextOffset()), max(lastEpoch, b.PartitionLeaderEpoch())
+				if found.first < 0 {
+					found.first = b.BaseOffset()
+				}
+				found.end = max(found.end, b.NextOffset())
+				found.lastEpoch = max(found.lastEpoch, b.PartitionLeaderEpoch())
 			} else if !invalid {
-				return 0, 0, err
+				return found, err
 			}
 		}
 	}
-	return end, lastEpoch, nil
+	return found, nil
 }
 
 // keepCopies durably copies the segments from index i on, which recovery is about to truncate or delete.

@@ -68,11 +68,37 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 		return losses, nil
 	}
 	if execute {
-		if err := vfs.WriteFileAtomic(fsys, s.path(logName(s.flushed)), nil); err != nil {
+		if err := s.continueAtRecoveryPoint(); err != nil {
 			return losses, err
 		}
 	}
 	return append(losses, Loss{Segment: logName(s.flushed), From: max(s.next, s.logStart), To: s.flushed}), nil
+}
+
+// continueAtRecoveryPoint adds an empty segment at the recovery point.
+func (s *salvage) continueAtRecoveryPoint() error {
+	if err := vfs.WriteFileAtomic(s.fs, s.path(logName(s.flushed)), nil); err != nil {
+		return err
+	}
+	if _, err := s.fs.Stat(s.path(remoteMarker)); len(s.bases) > 0 || !isNotExist(err) {
+		return nil
+	}
+	// The new segment is the only one, so the log starts there. Open would take a lower log start offset in the checkpoint
+	// as the trace of a missing segment, and report the same offsets as damaged again.
+	path := filepath.Join(filepath.Dir(s.dir), LogStartCheckpoint)
+	data, err := vfs.ReadFile(s.fs, path)
+	if isNotExist(err) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	starts, err := parseCheckpoint(data)
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	tp, _ := ParsePartitionDir(filepath.Base(s.dir))
+	delete(starts, tp)
+	return vfs.WriteFileAtomic(s.fs, path, formatCheckpoint(starts))
 }
 
 // salvage is the state of one Salvage call.

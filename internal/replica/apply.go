@@ -71,9 +71,10 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	}
 	return log.Verdict{
 		Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: m.checkTier(img, tp.Topic),
-		Assigned: m.o.Directories[directoryOf(state, m.o.BrokerID)],
-		Required: slices.Contains(slices.Concat(state.ISR, state.ELR, state.LastKnownELR), m.o.BrokerID),
-		LastCopy: true, // until findLeadersOfDamaged shows otherwise
+		Assigned:    m.o.Directories[directoryOf(state, m.o.BrokerID)],
+		Required:    slices.Contains(slices.Concat(state.ISR, state.ELR, state.LastKnownELR), m.o.BrokerID),
+		OnlyReplica: len(state.Replicas) == 1,
+		LastCopy:    true, // until findLeadersOfDamaged shows otherwise
 	}
 }
 
@@ -287,6 +288,10 @@ func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogg
 		p.beforeElection, p.behindTier = nil, false
 	}
 	p.synced.observe(m.o.BrokerID, l)
+	if err := p.checkLoadedLog(l); err != nil {
+		m.o.Logger.Error("failed to record lost offsets", "topic", p.topic, "partition", p.id, "error", p.failedIO(err))
+		return
+	}
 	if l.Leader == m.o.BrokerID {
 		m.fetchers.forget(p)
 		was, is, changed, err := p.lead(l, now)
@@ -407,6 +412,9 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 		return // reported already
 	}
 	m.o.Logger.Error("failed to open replica", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+	if !log.IsDamagedFlushed(before) {
+		m.recordDamage(tp, err)
+	}
 	var storage *log.StorageError
 	if errors.As(err, &storage) && storage.Offline {
 		m.DirectoryOffline(storage.Dir, storage)

@@ -7,8 +7,10 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // errReplaceable replaces a *log.DamagedFlushedError once another broker has shown that it leads the partition.
@@ -68,4 +70,45 @@ func (m *Manager) unopenedWith(matches func(error) bool) (all []kafka.TopicParti
 		}
 	}
 	return all
+}
+
+// recordDamage records an event with the damaged offsets, if err says that recovery left a log closed because of them.
+func (m *Manager) recordDamage(tp kafka.TopicPartition, err error) {
+	damage, ok := errors.AsType[*log.DamagedFlushedError](err)
+	if !ok {
+		return
+	}
+	ledger.Record(m.o.Logger, ledger.Entry{
+		Topic: tp.Topic, Partition: &tp.Partition, Reason: ledger.SegmentDamaged, Cause: err.Error(),
+		Info: ledger.DiskInfo{Log: &ledger.LogChange{From: damage.From, To: damage.To, LeaderEpoch: damage.LastEpoch}},
+	})
+}
+
+// damageOfUnopened returns the damaged offsets of the logs that recovery left closed.
+func (m *Manager) damageOfUnopened() (ranges []DamagedRange) {
+	img := m.image.Load()
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	for tp, err := range m.unopened {
+		damage, isDamaged := errors.AsType[*log.DamagedFlushedError](err)
+		state, exists := img.Partition(tp.Topic, tp.Partition)
+		if isDamaged && exists {
+			ranges = append(ranges, DamagedRange{tp.Topic, tp.Partition, damage.From, damage.To, !m.ledElsewhere(state)})
+		}
+	}
+	return ranges
+}
+
+// checkLoadedLog reports the committed records that a partition's only replica lacks when it first leads, for example
+// after a power loss. By then a tiered log has continued from the remote tier. With several replicas, the controller
+// compares their logs and reports such a loss. The caller holds Manager.applying.
+func (p *Partition) checkLoadedLog(state core.LeaderAndISR) error {
+	if p.loadedLogChecked || state.Leader == metadata.NoLeader {
+		return nil
+	}
+	p.loadedLogChecked = true
+	if len(state.Replicas) > 1 {
+		return nil
+	}
+	return p.log().ReportLostRecords(p.log().LoadedHighWatermark())
 }

@@ -44,6 +44,8 @@ type Partition struct {
 	// checkpointedHW is the high watermark in the checkpoint at startup, until the replica is in the ISR again. If it is
 	// beyond the log end offset, the crash lost committed records.
 	checkpointedHW atomic.Int64
+	// loadedLogChecked is set once checkLoadedLog has nothing left to do. Manager.applying guards it.
+	loadedLogChecked bool
 
 	remote  atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
 	elected atomic.Pointer[int32]          // the leader epoch for which awaitsTier holds, or nil

@@ -49,7 +49,10 @@ func (s *scrubber) repair(ctx context.Context) {
 	for sleep(ctx, scrubPoll) {
 		s.m.findLeadersOfDamaged(ctx, reopened)
 		var damaged []scrubPosition
-		var ranges []DamagedRange
+		ranges := s.m.damageOfUnopened()
+		for _, r := range ranges {
+			damaged = append(damaged, scrubPosition{r.Topic, r.Partition, r.From})
+		}
 		next := map[*Partition]*repairState{}
 		for _, p := range s.m.partitions() {
 			if p.Err() != nil {

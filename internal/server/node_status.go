@@ -56,6 +56,7 @@ func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *wire.NodeS
 			shown := wire.Discarded{
 				Topic: d.Topic, Partition: d.Partition, From: d.From, To: d.To, Bytes: d.Bytes, Time: d.Time,
 				Until: grace.End(d.Time), Cause: d.Cause, Requested: d.Requested, Remote: remote, Location: d.Dir,
+				Lost: d.Lost,
 			}
 			switch {
 			case !permitsTopic(r, security.Describe, d.Topic):

@@ -76,6 +76,8 @@ type Discarded struct {
 	Cause string `json:"cause"`
 	// Requested is set if a user asked for the removal, by deleting the topic or disabling its remote storage.
 	Requested bool `json:"requested"`
+	// Lost is set if the records were gone before they could be kept. Only this description of them is kept.
+	Lost bool `json:"lost,omitempty"`
 	// Location is a directory of the broker or, with Remote, a key or a prefix in the store.
 	Remote   bool   `json:"remote"`
 	Location string `json:"location"`
