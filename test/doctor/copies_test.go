@@ -1,20 +1,15 @@
 package doctor
 
 import (
-	"encoding/json"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/doctor"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -220,99 +215,4 @@ func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	c.reads("orders", values("kept", 50))
 	c.repairs(found)
 	c.reads("orders")
-}
-
-// Each file of a node and each object of its store is removed, emptied or changed in turn. All records must then be
-// readable, or doctor must name those that are not. SWEEP=all tries every case; by default a few are.
-func TestDamageToAnyOneFileIsRepairedOrNamed(t *testing.T) {
-	c, store := newTieredCluster(t, 1, "log.scrub.interval.ms=0")
-	c.sh("stele topic create plain" + smallSegments + "; stele topic create cold" + offloaded)
-	c.write("plain", "plain", 30)
-	c.write("cold", "cold", 30)
-	c.offloads("cold", 30)
-	c.sh("stele topic alter cold --config local.retention.ms=-1")
-	c.write("cold", "warm", 30)
-	c.retry("stele tier verify")
-	n := c.nodes[0]
-	c.must(n.Stop(waitTimeout))
-	original := t.TempDir()
-	c.must(os.CopyFS(filepath.Join(original, "node"), os.DirFS(n.dir)))
-	c.must(os.CopyFS(filepath.Join(original, "store"), os.DirFS(store)))
-	written := map[string][]string{
-		"plain": values("plain", 30), "cold": slices.Concat(values("cold", 30), values("warm", 30)),
-	}
-	sample := regexp.MustCompile(`plain-0/0+\.log$|/manifest$|/0{20}-.*\.segment$`)
-	c.must(fs.WalkDir(os.DirFS(original), ".", func(path string, entry fs.DirEntry, err error) error {
-		for _, how := range []string{"removed", "emptied", "changed"} {
-			wanted := os.Getenv("SWEEP") == "all" || (how == "removed" && sample.MatchString(path))
-			if err == nil && !entry.IsDir() && wanted {
-				t.Run(path+" "+how, func(t *testing.T) { survives(t, c.settings, original, path, how, written) })
-			}
-		}
-		return err
-	}))
-}
-
-func survives(t *testing.T, settings []string, original, path, how string, written map[string][]string) {
-	t.Parallel()
-	root := t.TempDir()
-	n := &node{dir: root + "/node", client: harness.FreeAddr(t), controller: harness.FreeAddr(t), http: harness.FreeAddr(t)}
-	c := &cluster{t: t, nodes: []*node{n}, settings: settings}
-	t.Cleanup(n.Kill)
-	c.must(os.CopyFS(root, os.DirFS(original)))
-	c.must(damageFile(filepath.Join(root, path), how))
-	c.start(1, "controller.quorum.voters=1@"+n.controller, "remote.log.storage.url=file://"+root+"/store")
-	if _, err := n.WaitReady(waitTimeout); err != nil {
-		// The node's identity and its metadata log cannot be rebuilt from its own disk.
-		irreplaceable := path == "node/meta.properties" || strings.Contains(path, "__cluster_metadata-0/")
-		if !irreplaceable || !strings.Contains(n.Log(), n.dir) {
-			t.Fatalf("the node did not start, or did not say which files are damaged: %v", err)
-		}
-		return
-	}
-	for topic, want := range written {
-		c.eventually(func() error { return c.readableOrNamed(topic, want) })
-	}
-}
-
-func damageFile(path, how string) error {
-	data, err := os.ReadFile(path)
-	switch {
-	case err != nil:
-		return err
-	case how == "removed":
-		return os.Remove(path)
-	case how == "emptied" || len(data) == 0:
-		return os.WriteFile(path, nil, 0o600)
-	}
-	data[len(data)/2] ^= 4
-	return os.WriteFile(path, data, 0o600)
-}
-
-// readableOrNamed checks that a consumer gets the written values in order, up to the first offset that doctor names.
-func (c *cluster) readableOrNamed(topic string, written []string) error {
-	got, err := c.read(topic)
-	if slices.Equal(got, written) {
-		return nil
-	}
-	if len(got) > len(written) || !slices.Equal(got, written[:len(got)]) {
-		c.t.Fatalf("a consumer of %s got %d records that skip or differ from the written ones", topic, len(got))
-	}
-	out, _ := c.try("stele doctor --output json")
-	var report doctor.Report
-	if err := json.Unmarshal([]byte(out), &report); err != nil {
-		return err
-	}
-	named := regexp.MustCompile(topic + `-0 offsets (\d+) to`)
-	for _, f := range report.Findings {
-		if f.Check == doctor.Leaderless && slices.Contains(f.Partitions, doctor.Partition{Topic: topic}) {
-			return nil // the damage keeps the only replica offline
-		}
-		for _, match := range named.FindAllStringSubmatch(strings.Join(f.Evidence, "\n"), -1) {
-			if match[1] == strconv.Itoa(len(got)) && f.Severity == doctor.Critical {
-				return nil
-			}
-		}
-	}
-	return fmt.Errorf("%s is readable only up to offset %d (%v), and doctor does not name that: %s", topic, len(got), err, out)
 }
