@@ -132,7 +132,8 @@ func (d *loader) replaceMissingFiles() error {
 	for _, base := range missingFiles(l.names, logStart, exactStart) {
 		// A power loss can keep the indexes of an unflushed segment and lose its .log file. Recovery ends the log there.
 		// That cannot happen to the first segment, whose name is durable before any later one exists.
-		unflushed := !l.o.Clean && base >= l.o.RecoveryPoint
+		// Without a recovery point the segment may have been flushed, and recovery ends the log at no gap.
+		unflushed := !l.o.Clean && l.o.RecoveryPoint >= 0 && base >= l.o.RecoveryPoint
 		if unflushed && base > first {
 			continue
 		}

@@ -58,6 +58,7 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 		"removed with its indexes":   {CleanupDelete, 2, removeAll},
 		"first one with its indexes": {CleanupDelete, 0, removeAll},
 		"first one, after a crash":   {CleanupDelete, 0, removeAll},
+		"without a recovery point":   {CleanupDelete, 2, removeAll},
 		"compacted log":              {CleanupCompact, 1, func(x *tester, base int64) { x.remove(logName(base)) }},
 		"just after its compaction": {CleanupCompact, 1, func(x *tester, base int64) {
 			for _, name := range []string{indexName(base), timeName(base), logName(base)} {
@@ -73,6 +74,9 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 			reopen := func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 }
 			if strings.Contains(name, "crash") {
 				x.open(recoverFrom(0)).close()
+			}
+			if strings.Contains(name, "recovery point") {
+				reopen = func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = false, 0, -1, 4 }
 			}
 			x.open(reopen).close().open(reopen) // the evidence must outlast a restart
 			v := x.log.View()

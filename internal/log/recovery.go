@@ -502,8 +502,10 @@ func (d *loader) recoverSegments() error {
 			return err
 		}
 		d.scanned++
-		if slices.Contains(d.replaced, d.segs[i].base) && d.markIfMissing(i, d.segs[i+1].base) {
-			// No crash removed this file, so the later segments are not suspect. Their index of aborted transactions is
+		endsLog := invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i)
+		mayLackBatches := !endsLog || slices.Contains(d.replaced, d.segs[i].base)
+		if mayLackBatches && d.markIfMissing(i, d.segs[i+1].base) {
+			// No crash made this gap, so the later segments are not suspect. Their index of aborted transactions is
 			// rebuilt next, and must include the transactions that began in the missing one.
 			next := d.segs[i+1].base
 			if p, at, err := l.newestSnapshot(next, next); err != nil {
@@ -513,7 +515,7 @@ func (d *loader) recoverSegments() error {
 			}
 			continue
 		}
-		if invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i) {
+		if endsLog {
 			return d.endLogAt(i, invalid)
 		}
 		if err := l.saveIndexes(d.segs[i].base, &d.states[i], false); IsFull(err) {
