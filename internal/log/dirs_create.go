@@ -55,6 +55,9 @@ func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) e
 		return p.err
 	}
 	dir := filepath.Join(ld.path, tp.String())
+	if err := d.moveAwayEarlierTopic(ld, tp, topicID); err != nil {
+		return d.reportOpen(ld, err)
+	}
 	if _, err := d.o.FS.Stat(dir); !isNotExist(err) {
 		return d.checkExisting(ld, tp, topicID)
 	}
@@ -69,6 +72,28 @@ func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) e
 	if err != nil {
 		return d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create " + tp.String(), Err: err, Offline: true})
 	}
+	return nil
+}
+
+// moveAwayEarlierTopic renames the directory of tp if it failed to open, and belongs to a deleted topic of the same name.
+// Delete removes only open logs, so that directory would keep the new topic's replica offline until a restart.
+func (d *Dirs) moveAwayEarlierTopic(ld *logDir, tp kafka.TopicPartition, topicID [16]byte) error {
+	ld.mu.Lock()
+	unopened := ld.unopened[tp]
+	ld.mu.Unlock()
+	if !unopened || topicID == ([16]byte{}) {
+		return nil
+	}
+	dir := filepath.Join(ld.path, tp.String())
+	if id, unreadable := ReadPartitionMetadata(d.o.FS, dir); unreadable != nil || id == topicID {
+		return nil // checkExisting decides
+	}
+	if err := d.stray(ld, tp, dir, "it belongs to an earlier topic with this name"); err != nil {
+		return err
+	}
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	delete(ld.unopened, tp)
 	return nil
 }
 

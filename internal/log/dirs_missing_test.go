@@ -166,3 +166,18 @@ func TestRaisedLogStartOffsetIsCorrectedFromTheCopyOfTheSameShutdown(t *testing.
 		b.stop()
 	}
 }
+
+func TestDamagedLogOfADeletedTopicDoesNotBlockANewTopicOfThatName(t *testing.T) {
+	b := withOrders(t)
+	b.stop()
+	b.check(vfs.WriteFileAtomic(b.fs, "/d1/orders-0/"+logName(0), nil))
+	if err := b.load(topicID, requiredInD1); !IsDamagedFlushed(err) {
+		t.Fatalf("the start gave %v, want the log to stay closed as damaged", err)
+	}
+	if _, err := b.dirs.Place("/d1").Create(orders, [16]byte{15: 99}, Config{}, true); err != nil {
+		t.Fatalf("the log of the new topic was not created: %v", err)
+	}
+	if start, end := b.offsetsOf(orders); start != 0 || end != 0 {
+		t.Errorf("the new log has the offsets %d to %d, want none", start, end)
+	}
+}
