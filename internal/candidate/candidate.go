@@ -80,7 +80,7 @@ func (l Log) Awaited(best Log) bool {
 // written records that were never committed, after which the next leader committed records of an older epoch.
 func MostComplete(logs []Log) (best Log, lost, ok bool) {
 	required, ok := longest(logs, func(l Log) bool { return l.Required })
-	lost = ok && slices.ContainsFunc(logs, func(l Log) bool { return l.committedMoreThan(required) })
+	lost = ok && required.LacksCommitted(logs)
 	if !ok || lost {
 		best, ok = longest(logs, func(Log) bool { return true })
 		return best, lost, ok
@@ -89,6 +89,11 @@ func MostComplete(logs []Log) (best Log, lost, ok bool) {
 		return longer, false, true
 	}
 	return required, false, true
+}
+
+// LacksCommitted reports whether the high watermark in any of logs shows a committed record that l does not have.
+func (l Log) LacksCommitted(logs []Log) bool {
+	return slices.ContainsFunc(logs, func(other Log) bool { return other.committedMoreThan(l) })
 }
 
 // endOf returns the latest epoch of l that is not above epoch, and its end. ok is false if the report does not show it.

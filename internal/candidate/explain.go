@@ -100,6 +100,13 @@ func Explain(partition string, logs []Log) Status {
 			wiped = append(wiped, l.Broker)
 		}
 	}
+	if len(s.WaitingFor) == 0 && best.LacksCommitted(logs) {
+		for _, l := range logs {
+			if l.State == NotReported {
+				s.WaitingFor = append(s.WaitingFor, l.Broker) // it may have the last copy of those records
+			}
+		}
+	}
 	if len(s.WaitingFor) == 0 && s.Forced.Risk == RiskInSync {
 		for _, l := range logs {
 			if l.State == NotReported {

@@ -164,7 +164,7 @@ func (b *partitionChange) chooseLastKnown(logs []candidate.Log) (leader int32, c
 		return kafkaBroker, false
 	case !b.mayLead(best.Broker):
 		return metadata.NoLeader, true
-	case slices.ContainsFunc(logs, func(l candidate.Log) bool { return b.mayYetReport(l, best) }):
+	case slices.ContainsFunc(logs, func(l candidate.Log) bool { return b.mayYetReport(l, best, logs) }):
 		return metadata.NoLeader, true
 	}
 	// The partition is still recovering if its last election was unclean, or if a quorum recovery found no replica that
@@ -175,15 +175,17 @@ func (b *partitionChange) chooseLastKnown(logs []candidate.Log) (leader int32, c
 
 // mayYetReport reports whether an election of best should wait for a replica that is not required. All required ones
 // have crashed, so it may have committed records that they lost. It is awaited while its broker is running, and for one
-// session timeout after best has returned, because the nodes of a cluster never start at quite the same time.
-func (b *partitionChange) mayYetReport(l, best candidate.Log) bool {
+// session timeout after best has returned, because the nodes of a cluster never start at quite the same time. If best is
+// known to lack committed records, the replica may have their last copy, and only an unclean election ends the wait.
+func (b *partitionChange) mayYetReport(l, best candidate.Log, logs []candidate.Log) bool {
 	c, now := b.o.c, b.o.now
 	returned := c.activated
 	if k := c.contacts[best.Broker]; k != nil && k.registered.After(returned) {
 		returned = k.registered
 	}
-	expected := c.sessionValid(now, l.Broker) || c.startedRecently(now, l.Broker) || now.Sub(returned) < c.sessionTimeout()
-	return l.State == candidate.NotReported && expected
+	running := b.mayLead(l.Broker) || c.sessionValid(now, l.Broker) || c.startedRecently(now, l.Broker)
+	expected := running || now.Sub(returned) < c.sessionTimeout()
+	return l.State == candidate.NotReported && (expected || best.LacksCommitted(logs))
 }
 
 // startedRecently reports whether a broker has registered within the last session timeout.

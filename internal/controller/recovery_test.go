@@ -3,6 +3,7 @@ package controller
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -213,6 +214,25 @@ func TestReplicaThatStoppedBeforeAPowerCutIsCompared(t *testing.T) {
 			k.expect("1 unclean") // records that were written after it stopped are lost
 		})
 	}
+}
+
+func TestReplicaThatStoppedIsAwaitedWhileTheOthersLackCommittedRecords(t *testing.T) {
+	t.Parallel()
+	k := newOutage(t)
+	k.fence(1)
+	k.now = k.now.Add(time.Second)
+	k.failover()
+	k.restart(2, 3)
+	k.now = k.now.Add(2 * k.c.sessionTimeout())
+	shortened := candidate.Log{LastEpoch: 0, EndOffset: 100, HighWatermark: 200}
+	k.report(2, shortened)
+	status := candidate.Explain("t-0", k.report(3, shortened))
+	k.expect("none")
+	if !slices.Equal(status.WaitingFor, []int32{1}) || !strings.Contains(status.Advice, "Start broker 1") {
+		t.Errorf("want the advice to start broker 1: %+v", status)
+	}
+	k.report(1, candidate.Log{LastEpoch: 1, EndOffset: 200, HighWatermark: 200})
+	k.expect("1 unclean")
 }
 
 // A quorum recovery leaves this state if only a replica survives that was out of sync.
