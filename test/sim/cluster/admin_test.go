@@ -204,20 +204,25 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	}
 }
 
-// giveUpDamagedReplicas follows the advice for a partition that waits for a replica whose files are damaged, because the
-// controller cannot know that the other replicas lost nothing in their crashes. The election must still lose nothing.
+// giveUpDamagedReplicas follows the advice for replicas that stay offline because their files are damaged. If the partition
+// waits for one, it requests an election, because the controller cannot know that the other replicas lost nothing in
+// their crashes. That must still lose nothing. Otherwise it removes a directory whose topic cannot be identified.
 func (a *admin) giveUpDamagedReplicas(ctx context.Context) {
 	if !a.w.damagedFiles || a.w.nodesReady() != nil {
 		return
 	}
-	req := kmsg.NewPtrElectLeadersRequest()
+	h, req := a.w.hosts[a.w.fragile-1], kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.TimeoutMillis = 1, 3000
+	var unidentified []string
 	a.w.mu.Lock()
 	for _, t := range a.w.decided.names {
 		for _, p := range t.partitions {
-			one := a.w.replicaAt(a.w.fragile, t.id, p.id)
-			if !t.deleted && p.leader < 0 && one != nil && one.Err() != nil {
+			offline := !t.deleted && slices.Contains(p.replicas, int32(h.id)) && a.w.replicaAt(h.id, t.id, p.id) == nil
+			switch {
+			case offline && p.leader < 0:
 				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
+			case offline && p.leader != int32(h.id):
+				unidentified = append(unidentified, h.unidentifiedDirs(p.String())...)
 			}
 		}
 	}
@@ -225,6 +230,9 @@ func (a *admin) giveUpDamagedReplicas(ctx context.Context) {
 	if len(req.Topics) > 0 {
 		a.w.lines.logf("the operator gives up the damaged replicas of %v", req.Topics)
 		a.requestElections(ctx, req)
+	} else if len(unidentified) > 0 {
+		a.w.lines.logf("the operator removes %v of node %d", unidentified, h.id)
+		h.stopFor(time.Second, func() { h.wipe(unidentified...) })
 	}
 }
 

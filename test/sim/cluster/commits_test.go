@@ -16,13 +16,14 @@ type commits struct {
 	*client
 	group string
 	state map[int32]*committed
+	count int // not reset with the topic, because the oracle finds a commit in the log by its text
 }
 
 type committed struct {
 	last   *oneCommit   // the last that was acknowledged
 	unsure []*oneCommit // unacknowledged; may still be applied
-	count  int
-	epoch  int32 // a leader epoch of the offsets topic in or after which last was written
+	count  int          // of a group member's commits
+	epoch  int32        // a leader epoch of the offsets topic in or after which last was written
 }
 
 type oneCommit struct {
@@ -60,8 +61,8 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 		s = &committed{}
 		c.state[partition] = s
 	}
-	s.count++
-	one := &oneCommit{offset, epoch, commitText(c.name, partition, s.count)}
+	c.count++
+	one := &oneCommit{offset, epoch, commitText(c.name, partition, c.count)}
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = c.group, -1
 	rp := kmsg.NewOffsetCommitRequestTopicPartition()

@@ -37,6 +37,7 @@ type diskLog struct {
 	start         int64 // the base offset of the first segment
 	segments      [][]byte
 	highWatermark int64  // from the checkpoint
+	logStart      int64  // from the checkpoint
 	epochs        []byte // the leader epoch checkpoint
 }
 
@@ -58,7 +59,10 @@ func readCopy(disks *vfs.Mem, partition string) (c diskCopy) {
 		if err != nil {
 			continue
 		}
-		l := diskLog{highWatermark: checkpointed(disks, dir, partition)}
+		l := diskLog{
+			highWatermark: checkpointed(disks, dir+"/replication-offset-checkpoint", partition),
+			logStart:      checkpointed(disks, dir+"/log-start-offset-checkpoint", partition),
+		}
 		l.epochs, _ = vfs.ReadFile(disks, path.Join(dir, partition, "leader-epoch-checkpoint")) // it may be missing
 		for _, e := range entries {
 			base, isSegment := strings.CutSuffix(e.Name(), ".log")
@@ -79,9 +83,9 @@ func readCopy(disks *vfs.Mem, partition string) (c diskCopy) {
 	return c
 }
 
-// checkpointed returns a partition's high watermark in the checkpoint of a log directory, or 0.
-func checkpointed(disks *vfs.Mem, dir, partition string) int64 {
-	text, _ := vfs.ReadFile(disks, dir+"/replication-offset-checkpoint") // a missing file has no entries
+// checkpointed returns a partition's offset in a checkpoint file, or 0.
+func checkpointed(disks *vfs.Mem, file, partition string) int64 {
+	text, _ := vfs.ReadFile(disks, file) // a missing file has no entries
 	dash := strings.LastIndexByte(partition, '-')
 	_, rest, _ := bytes.Cut(text, fmt.Appendf(nil, "\n%s %s ", partition[:dash], partition[dash+1:]))
 	number, _, _ := bytes.Cut(rest, []byte("\n"))
@@ -137,9 +141,11 @@ func (l diskLog) epochAt(offset int64) int32 {
 	return found
 }
 
-// knownCommitted reports whether the copy has the record, and a checkpoint that shows it as committed.
+// knownCommitted reports whether the copy has the record, and checkpoints that show it as committed and not deleted.
 func (c diskCopy) knownCommitted(s sought) bool {
-	return slices.ContainsFunc(c, func(l diskLog) bool { return l.highWatermark > s.offset && l.has(s) })
+	return slices.ContainsFunc(c, func(l diskLog) bool {
+		return l.logStart <= s.offset && s.offset < l.highWatermark && l.has(s)
+	})
 }
 
 // partitionsOn returns the names of the partition directories.

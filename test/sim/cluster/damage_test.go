@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/tier"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -224,6 +227,50 @@ func (w *world) flipped(partition string, err error) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.ContainsFunc(h.damaged, func(name string) bool { return strings.Contains(name, "/"+partition+"/") })
+}
+
+// unidentifiedDirs returns the directories of a partition that lack a valid partition.metadata.
+func (h *host) unidentifiedDirs(partition string) (dirs []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, logDir := range logDirs {
+		dir := path.Join(logDir, partition)
+		if id, err := log.ReadPartitionMetadata(h.disks, dir); isDir(h.disks, dir) && (err != nil || id == [16]byte{}) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// repairManifests runs `stele tier repair` where an empty leader waits for it. Its objects are intact, so that must give
+// up nothing.
+func (w *world) repairManifests() {
+	if !w.tiering || !w.lossless {
+		return
+	}
+	for _, attrs := range w.lines.warnings(time.Now().Add(-time.Minute)) {
+		advised := strings.Contains(attrs["cause"], "the new leader may lack uploaded records") &&
+			strings.Contains(attrs["cause"], "stele tier repair")
+		if !advised {
+			continue
+		}
+		for _, p := range w.partitionsOf(attrs["topic"]) {
+			if fmt.Sprint(p.id) == attrs["partition"] {
+				w.repairManifest(p)
+			}
+		}
+	}
+}
+
+func (w *world) repairManifest(p *partitionState) {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	id := kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}
+	repaired, err := w.remote.operatorBucket().Repair(ctx, id, tier.RepairOptions{Progress: func(int64) {}})
+	w.lines.logf("the operator repairs %s: %+v, %v", p, repaired, err)
+	if err == nil && len(repaired.GivenUp) > 0 {
+		w.fail(fmt.Errorf("%s: the repair of its manifest gave up offsets %v", p, repaired.GivenUp))
+	}
 }
 
 // replaceDamagedDisks is the operator's last resort for a node that says that it cannot use its damaged files.

@@ -583,6 +583,7 @@ func (w *world) converge(group *readers) bool {
 		operator.giveUpWipedLeaders(context.Background())
 		operator.giveUpDamagedReplicas(context.Background())
 		w.resolveConflicts()
+		w.repairManifests()
 	}
 	w.fail(fmt.Errorf("the cluster has not converged %s after the last fault: %s", healTime, why))
 	return false
