@@ -230,6 +230,9 @@ func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.Fet
 		p.Partition, p.CurrentLeaderEpoch, p.FetchOffset, p.LastFetchedEpoch =
 			q.Partition, q.CurrentLeaderEpoch, q.FetchOffset, q.LastFetchedEpoch
 		p.LogStartOffset, p.PartitionMaxBytes = q.LogStart, l.o.MaxBytes
+		if q.LastBatch != (replica.BatchChecksum{}) {
+			wire.SetLastBatch(&p, q.LastBatch.Offset, q.LastBatch.CRC)
+		}
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
 	}
@@ -259,7 +262,7 @@ func (l *leaderEndpoint) changes(requested []replica.FollowQuery) (changed, gone
 		if was.Partition != q.Partition || was.TopicID != q.TopicID {
 			break
 		}
-		if was.FollowPosition != q.FollowPosition || was.LogStart != q.LogStart {
+		if was.FollowPosition != q.FollowPosition || was.LogStart != q.LogStart || was.LastBatch != q.LastBatch {
 			*was, changed = *q, append(changed, *q)
 		}
 	}

@@ -172,6 +172,11 @@ func (n *node) drainAll(f readyHandlers) error {
 		if rd.SoftState != nil {
 			n.leader, n.role = rd.SoftState.Lead, rd.SoftState.RaftState
 		}
+		for _, m := range rd.Messages {
+			if err := n.addChecksum(m); err != nil {
+				return err
+			}
+		}
 		if len(rd.Messages) > 0 {
 			f.send(rd.Messages)
 		}
@@ -277,6 +282,9 @@ func (n *node) step(m *pb.Message) error {
 		n.store.logger.Warn("dropping invalid raft message", "from", m.GetFrom(), "type", m.GetType().String(),
 			"error", err)
 		return nil
+	}
+	if err := n.compareWithLeader(m); err != nil {
+		return err
 	}
 	return guard(func() error {
 		err := n.raft.Step(n.withSafeCommit(m))

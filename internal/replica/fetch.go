@@ -22,6 +22,7 @@ type FetchPartition struct {
 	LastFetchedEpoch   int32 // negative: absent
 	LogStartOffset     int64 // of a follower's log, -1 otherwise
 	MaxBytes           int
+	LastBatch          BatchChecksum // of a follower's log, or none
 }
 
 // FetchRequest lists the partitions to read, in order.
@@ -319,6 +320,9 @@ func (p *Partition) read(
 	d, err := role.CheckFetchOffset(q, pos, v.Epochs)
 	if err != nil {
 		return err
+	}
+	if !d.Diverging && q.IsReplica() {
+		d.DivergingEpoch, d.Diverging = contentDiverges(v, in)
 	}
 	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
 	offset := in.FetchOffset

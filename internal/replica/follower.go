@@ -25,6 +25,7 @@ func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 	if latest, known := v.Epochs.Latest(); known {
 		q.LastFetchedEpoch = latest.Epoch
 	}
+	q.LastBatch = p.batchToCompare(v)
 	return q, true
 }
 
@@ -36,6 +37,7 @@ func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step core.FollowSt
 	}
 	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowResponse); step {
 	case core.FollowAppend:
+		p.lastBatch.Store(checkPassed)
 		return p.appendFollowed(q, a)
 	case core.FollowTruncate:
 		return p.truncateFollowed(q, a.DivergingEpoch)

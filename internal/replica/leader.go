@@ -32,6 +32,8 @@ type FollowQuery struct {
 	Partition int32
 	core.FollowPosition
 	LogStart int64 // log start offset of the follower
+	// LastBatch is set until a leader has compared the follower's log with its own by content.
+	LastBatch BatchChecksum
 }
 
 // Followed is one partition of the response to a follower's fetch.

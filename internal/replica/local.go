@@ -31,7 +31,7 @@ func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID,
 			Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart,
-			MaxBytes: most})
+			LastBatch: q.LastBatch, MaxBytes: most})
 	}
 	res := l.m.fetch(ctx, req)
 	defer res.Release()

@@ -44,6 +44,8 @@ type Partition struct {
 	// checkpointedHW is the high watermark in the checkpoint at startup, until the replica is in the ISR again. If it is
 	// beyond the log end offset, the crash lost committed records.
 	checkpointedHW atomic.Int64
+	// lastBatch is the state of the comparison with the leader's log by content.
+	lastBatch atomic.Pointer[lastBatchCheck]
 	// loadedLogChecked is set once checkLoadedLog has nothing left to do. Manager.applying guards it.
 	loadedLogChecked bool
 

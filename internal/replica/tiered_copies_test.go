@@ -167,6 +167,52 @@ func TestFollowerKeepsRecordsThatDifferFromTheRemoteOnes(t *testing.T) {
 	})
 }
 
+// The follower's offsets 20 to 29 have the leader's epoch but other records, as after a rollback of the controllers.
+func TestRestartedFollowerReplacesOtherRecordsOfTheSameEpoch(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.write(1, 20)
+		c.broker(2).paused.Store(true)
+		other := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
+		other.SetBaseOffset(20)
+		other.SetPartitionLeaderEpoch(0)
+		_, err := c.broker(2).partition("t").log().AppendAsFollower(other, 0)
+		c.must(err)
+		c.write(1, 50)
+		c.restart(2, nil)
+		c.elect(1)
+		settle(time.Minute)
+		c.expectLog(2, 0, 0, 50)
+		c.elect(2)
+		settle(5 * time.Second)
+		if got := c.firstTimestamp(2, 20); got != 20 {
+			t.Errorf("offset 20 of the former follower has timestamp %d, want 20: that of the leader's record", got)
+		}
+	})
+}
+
+// The old disk ends with records that were never committed, and that the next leader has replaced and uploaded.
+func TestOldDiskGivesUpUncommittedRecordsThatALaterLeaderReplaced(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.write(1, 30)
+		c.broker(2).paused.Store(true)
+		uncommitted := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
+		uncommitted.SetBaseOffset(30)
+		uncommitted.SetPartitionLeaderEpoch(0)
+		_, err := c.broker(2).partition("t").log().AppendAsFollower(uncommitted, 0)
+		c.must(err)
+		c.elect(1)
+		c.write(1, 100)
+		c.expectRemote(0, 90)
+		c.restart(2, nil)
+		c.elect(2)
+		settle(time.Minute)
+		c.expectProblems(2)
+		c.expectRecords(2, 0, "0-29:e0 30-89:e1")
+	})
+}
+
 // damages are the ways in which a test harms one object.
 var damages = map[string]func(c *tiers, key string){
 	"removed": func(c *tiers, key string) { c.must(c.bucket.Store.Delete(c.t.Context(), []string{key})) },

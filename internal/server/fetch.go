@@ -162,7 +162,7 @@ func (a *brokerAPI) admitFetch(
 				CurrentLeaderEpoch: t.currentLeaderEpoch,
 				FetchOffset:        t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch,
 				LogStartOffset: t.logStartOffset,
-				MaxBytes:       int(t.maxBytes),
+				MaxBytes:       int(t.maxBytes), LastBatch: t.lastBatch,
 			})
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // Errors of fetch sessions (KIP-227, KIP-516).
@@ -43,6 +44,7 @@ type fetchTarget struct {
 	lastFetchedEpoch   int32
 	logStartOffset     int64
 	maxBytes           int32
+	lastBatch          replica.BatchChecksum
 }
 
 // sentState is the partition state in the session's last response. Incremental responses omit unchanged partitions.
@@ -165,6 +167,7 @@ func targetOf(topic *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition,
 		fetchOffset:      p.FetchOffset,
 		lastFetchedEpoch: p.LastFetchedEpoch, logStartOffset: p.LogStartOffset, maxBytes: p.PartitionMaxBytes,
 	}
+	t.lastBatch.Offset, t.lastBatch.CRC = wire.LastBatch(p)
 	if byID {
 		t.topicID = topic.TopicID
 	} else {

@@ -112,6 +112,8 @@ func decodeFetchTopic(r *fieldReader, t *kmsg.FetchRequestTopic, version int16, 
 			case tag == 1 && version >= 18:
 				p.HighWatermark = v.Int64()
 				v.whole()
+			case tag == tagLastBatch && len(v.Src) == 12:
+				SetLastBatch(&p, v.Int64(), v.Uint32())
 			}
 		})
 		partitions = append(partitions, p)

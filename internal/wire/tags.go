@@ -57,6 +57,25 @@ func Removal(p *kmsg.FetchResponseTopicPartition) (end, id int64) {
 	return int64(binary.BigEndian.Uint64(field)), int64(binary.BigEndian.Uint64(field[8:]))
 }
 
+// tagLastBatch is the tagged field of a partition in a follower's Fetch request that identifies the last batch of its log:
+// an offset in it as an int64, and its CRC as a uint32. A leader of Apache Kafka skips it.
+const tagLastBatch = 32002
+
+// SetLastBatch adds an offset of the follower's last batch, and that batch's CRC, to p.
+func SetLastBatch(p *kmsg.FetchRequestTopicPartition, offset int64, crc uint32) {
+	field := binary.BigEndian.AppendUint64(nil, uint64(offset))
+	p.UnknownTags.Set(tagLastBatch, binary.BigEndian.AppendUint32(field, crc))
+}
+
+// LastBatch returns the values that SetLastBatch added, or zeros.
+func LastBatch(p *kmsg.FetchRequestTopicPartition) (offset int64, crc uint32) {
+	field := taggedField(&p.UnknownTags, tagLastBatch)
+	if len(field) < 12 {
+		return 0, 0
+	}
+	return int64(binary.BigEndian.Uint64(field)), binary.BigEndian.Uint32(field[8:])
+}
+
 func taggedField(tags *kmsg.Tags, wanted uint32) (content []byte) {
 	tags.Each(func(tag uint32, value []byte) {
 		if tag == wanted {

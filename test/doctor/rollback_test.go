@@ -1,0 +1,73 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+func (c *cluster) killAll() {
+	for _, n := range c.nodes {
+		n.Kill()
+	}
+}
+
+// Two of three nodes are put back, and issue the same quorum epoch and leader epoch again. Then the third returns.
+func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
+	c := newCluster(t, 3, "broker.session.timeout.ms=3000", "broker.heartbeat.interval.ms=500")
+	c.sh("stele topic create orders --replication-factor 3")
+	c.write("orders", "base", 20)
+	c.killAll()
+	saved := []string{t.TempDir(), t.TempDir()}
+	for i, dir := range saved {
+		c.must(os.CopyFS(dir, os.DirFS(c.nodes[i].dir)))
+	}
+	// The same nodes start first in both histories, so that both have the same epochs.
+	startTwo := func() {
+		c.start(1)
+		c.start(2)
+		c.retry("stele partition elect --unclean orders-0 || true; " +
+			"stele topic describe orders -o json | tr -d ' \\n' | grep -E '\"isr\":\\[[12],[12]\\]'")
+	}
+	startTwo()
+	c.start(3)
+	c.write("orders", "old", 20)
+	c.sh("stele doctor --in-sync --wait 1m")
+	abandonedEpoch := c.quorumEpoch()
+	c.killAll()
+
+	c.nodes[0].dir, c.nodes[1].dir = saved[0], saved[1]
+	startTwo()
+	for c.quorumEpoch() < abandonedEpoch { // after an extra election, node 3 would lead and the others would stop
+		c.must(c.nodes[0].Stop(waitTimeout))
+		c.start(1)
+	}
+	c.write("orders", "new", 30)
+	c.start(3)
+	third := c.nodes[2]
+	c.eventually(func() error {
+		if contains(third.Log(), "other records at offset", "stele quorum reset") == nil {
+			third.Kill()
+			_, err := c.paste("stele quorum reset --data-dir " + third.dir + " --set node.id=3")
+			c.must(err)
+			c.start(3)
+		}
+		dump, _ := c.paste("stele log dump --records " + third.dir + "/orders-0/*.log") // it fails during a truncation
+		if strings.Contains(dump, `"old-`) {
+			return errors.New("node 3 still has records of the abandoned history")
+		}
+		return contains(dump, `"new-0-`, `"new-29-`)
+	})
+}
+
+func (c *cluster) quorumEpoch() (epoch int) {
+	c.t.Helper()
+	c.eventually(func() error {
+		out, err := c.try("stele cluster quorum")
+		_, unparsed := fmt.Sscanf(out, "quorum epoch %d", &epoch)
+		return errors.Join(err, unparsed)
+	})
+	return epoch
+}
