@@ -32,9 +32,14 @@ type election struct {
 // requestLifetime bounds how long the network can delay an operator's request for an unclean election.
 const requestLifetime = time.Minute
 
+// uncleanRequested reports whether an operator's request for an unclean election of p may still take effect.
+func (w *world) uncleanRequested(p *partitionState) bool {
+	return time.Since(w.uncleanRequests[topicPartition{p.topic.name, p.id}]) < requestLifetime
+}
+
 // noteElection records that p, whose state was was, gets a leader.
 func (d *decisions) noteElection(was, p *partitionState, leader int32, unclean bool) {
-	requested := time.Since(d.w.uncleanRequests[topicPartition{p.topic.name, p.id}]) < requestLifetime
+	requested := d.w.uncleanRequested(p)
 	e := election{
 		epoch: was.leaderEpoch + 1, leader: leader, from: d.caughtUp, to: time.Now(), replicas: p.replicas,
 		chosen: unclean && (p.topic.unclean || requested), inSync: slices.Concat(was.isr, was.elr, was.lastKnown),
