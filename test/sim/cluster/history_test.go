@@ -96,6 +96,11 @@ func readCommitted(h *host, p *partitionState) (all []visible, err error) {
 		pending, aborting := res.Partitions[0].AbortedTxns, map[int64]bool{}
 		err = errors.Join(err, res.Partitions[0].Err)
 		res.Release()
+		// Retention can run while a read waits for the store. checkRetention judges how far it may go.
+		if start := one.Positions().LogStart; err != nil && start > offset {
+			all, offset = nil, start
+			continue
+		}
 		if err == nil && len(raw) == 0 && firstBatchFrom(one, offset) >= pos.LastStable {
 			break // compaction has removed all records before an open transaction
 		}
