@@ -256,7 +256,7 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 	}
 	// Giving up the named records makes the others readable, which shows that doctor has named no more and no fewer.
 	if slices.Contains(found.checks, doctor.SegmentDamaged) {
-		c.prints("stele events --kind disk", "segment-damaged", topic+"-0")
+		c.prints("stele events --kind disk", topic+"-0: segment is damaged")
 		c.must(c.nodes[0].Stop(waitTimeout))
 		_, err := c.paste("stele log salvage --execute " + filepath.Join(c.nodes[0].dir, topic+"-0"))
 		c.must(err)
