@@ -97,6 +97,25 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 	}
 }
 
+// The snapshots after the missing segment are above the high watermark, where a transactional log does not use them.
+func TestTransactionThatBeganInAMissingSegmentStaysOpen(t *testing.T) {
+	t.Parallel()
+	x := fourSegments(t)
+	for _, b := range []record.Batch{idempotent(2, 0, 0, 1, true), batch(1, 10, ts0)} {
+		if _, err := x.try(b, 0, AppendOptions{TxnVerified: true, Origin: OriginCoordinator}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	x.close().remove(logName(4))
+	x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 6, 4 })
+	x.log.SetHighWatermark(6)
+	v := x.log.View()
+	defer v.Release()
+	if v.LastStableOffset != 4 {
+		t.Errorf("the last stable offset is %d, want 4, where the open transaction began", v.LastStableOffset)
+	}
+}
+
 func TestTruncationKeepsCommittedRecordsForTheGracePeriod(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/data").start()

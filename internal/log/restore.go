@@ -85,6 +85,25 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, err er
 	return producer.Table{}, -1, nil
 }
 
+// snapshotForReplay is newestSnapshot for a log that may lack the batches of a removed segment. A replay across those would
+// forget the transactions that they began, and read_committed and the cleaner would take their records for committed. A
+// snapshot after them is therefore used even if it is above hw.
+func (l *Log) snapshotForReplay(segs []*segment, upTo, hw int64) (p producer.Table, at int64, err error) {
+	missingEnd := int64(-1)
+	for _, seg := range segs {
+		for _, r := range seg.damagedRanges() {
+			if r.missing() && r.to <= upTo {
+				missingEnd = max(missingEnd, r.to)
+			}
+		}
+	}
+	p, at, err = l.newestSnapshot(upTo, max(hw, missingEnd))
+	if err != nil || at >= missingEnd {
+		return p, at, err
+	}
+	return l.newestSnapshot(upTo, upTo)
+}
+
 // logStartForLoad returns the local log start offset, also during Open. Earlier snapshots are unusable because the
 // batches after them may be gone.
 func (l *Log) logStartForLoad() int64 {
@@ -97,7 +116,7 @@ func (l *Log) logStartForLoad() int64 {
 // replayProducers computes the producer state at upTo, including transactions completed at or above hw. Without a
 // snapshot it reads all batch headers.
 func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, upTo, hw int64) (producer.Table, error) {
-	p, from, err := l.newestSnapshot(upTo, hw)
+	p, from, err := l.snapshotForReplay(segs, upTo, hw)
 	if err != nil {
 		return p, err
 	}
