@@ -212,7 +212,9 @@ func (d *disaster) restore() error {
 // recoverQuorum loses two of the first three nodes for good, and recovers as `stele quorum recover` does. The survivors
 // may have fallen out of sync before.
 func (d *disaster) recoverQuorum() error {
-	voter := d.hosts[d.rng.IntN(3)]
+	// A controller that was removed from the quorum has only old metadata, which cannot show who fell out of sync.
+	voters := slices.DeleteFunc(slices.Clone(d.hosts[:3]), func(h *host) bool { return !h.node().Quorum().Status().Voting })
+	voter := pick(d.rng, voters...)
 	survivors := []*host{voter, d.hosts[3]}
 	if d.rng.IntN(3) > 0 {
 		for _, h := range survivors {

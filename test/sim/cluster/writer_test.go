@@ -78,9 +78,24 @@ func (p *writer) checkError(err error) {
 	case errors.Is(err, kerr.ProducerFenced), errors.Is(err, kerr.InvalidProducerEpoch),
 		errors.Is(err, kerr.InvalidTxnState), errors.Is(err, kerr.TransactionAbortable):
 		p.w.coverage.hit("transactions: producer fenced")
+	case errors.Is(err, kerr.InvalidProducerIDMapping) && p.w.hasDeposedCoordinator():
+		// As in Kafka, a coordinator that has not heard of its successor does not know the producer IDs that it gave out.
 	case p.w.lossless && !errors.Is(err, errAbandoned):
 		p.w.fail(fmt.Errorf("%s, producer %d in epoch %d: %w", p.name, p.id, p.epoch, err))
 	}
+}
+
+// hasDeposedCoordinator reports whether a node still coordinates the transactions, although the metadata log names another.
+func (w *world) hasDeposedCoordinator() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err := w.decided.follow(); err != nil {
+		w.failLocked(err)
+	}
+	p := w.decided.names[transactionsTopic].partitions[0]
+	return slices.ContainsFunc(w.hosts, func(h *host) bool {
+		return int(p.leader) != h.id && int(w.roleAt(h.id, p.topic.id, p.id).Leader) == h.id
+	})
 }
 
 // newWrite draws a record. Keys are used for a few steps only, so that a wrong last value stays until the final check.
