@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -215,4 +216,61 @@ func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	c.reads("orders", values("kept", 50))
 	c.repairs(found)
 	c.reads("orders")
+}
+
+func TestRemovedObjectsAreUploadedAgainBeforeLocalRetention(t *testing.T) {
+	c, store := newTieredCluster(t, 1)
+	c.sh("stele topic create orders" + tiered)
+	c.write("orders", "base", 60)
+	c.eventually(func() error {
+		if objects, _ := filepath.Glob(filepath.Join(store, "doctor/*/0/*.segment")); len(objects) < 4 {
+			return fmt.Errorf("the store has the objects %v, want four", objects)
+		}
+		return nil
+	})
+	for _, object := range c.glob(store, "doctor/*/0/*.segment")[1:3] {
+		c.must(os.Remove(object))
+	}
+	c.sh("stele topic alter orders --config local.retention.ms=500")
+	c.offloads("orders", 60)
+	c.reads("orders", values("base", 60))
+}
+
+func TestRepairRebuildsARemovedManifestFromTheObjects(t *testing.T) {
+	c, store := newTieredCluster(t, 1)
+	c.sh("stele topic create orders" + offloaded)
+	c.write("orders", "base", 60)
+	c.offloads("orders", 60)
+	c.must(c.nodes[0].Stop(waitTimeout))
+	c.must(os.Remove(c.glob(store, "doctor/*/0/manifest")[0]))
+	_, err := c.paste("stele tier repair orders --partition 0 --cluster-id doctor --url file://" + store)
+	c.must(err)
+	c.start(1)
+	c.reads("orders", values("base", 60))
+}
+
+func TestOldDiskThatStartsWithoutTheStoreStaysACriticalFinding(t *testing.T) {
+	c, store := newTieredCluster(t, 1)
+	c.sh("stele topic create orders" + offloaded)
+	c.write("orders", "base", 20)
+	saved := c.copyDisk()
+	c.write("orders", "old", 40)
+	c.offloads("orders", 60)
+	uploaded := c.glob(store, "doctor/*/0/*.segment")
+
+	c.must(c.nodes[0].Stop(waitTimeout))
+	c.nodes[0].dir = saved
+	c.must(os.Rename(store, store+".away"))
+	c.start(1)
+	c.write("orders", "new", 10)
+	c.must(c.nodes[0].Stop(waitTimeout))
+	c.must(errors.Join(os.RemoveAll(store), os.Rename(store+".away", store)))
+	c.start(1)
+	c.finds("second-writer", "stele tier resolve")
+	c.reads("orders", values("base", 20), values("new", 10))
+	for _, object := range uploaded {
+		if _, err := os.Stat(object); err != nil {
+			t.Errorf("an object of the other history is gone: %v", err)
+		}
+	}
 }
