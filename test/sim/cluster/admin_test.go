@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/epoch"
-	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/replica"
 )
@@ -328,8 +327,6 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 
 // A deletion is a DeleteRecords request, and the leader epochs of the log that it was sent to.
 type deletion struct {
-	topic        kafka.UUID
-	at           time.Time
 	before       int64
 	epochs       epoch.Cache
 	acknowledged bool
@@ -362,8 +359,7 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	// One below the high watermark is often inside a batch.
 	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
-	tp := topicPartition{k.name, p.Partition}
-	d := &deletion{topic: topic.id, at: time.Now(), before: p.Offset, epochs: epochsOf(one)}
+	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one)}
 	a.w.mu.Lock()
 	a.w.deletions[tp] = append(a.w.deletions[tp], d)
 	a.w.mu.Unlock()

@@ -246,3 +246,15 @@ func (h *host) destroyedAt(p *partitionState, s sought) time.Time {
 	}
 	return time.Time{}
 }
+
+// setBackAt returns when a fault last made the host's log end before a record that it had, or zero. Unlike destroyedAt, it
+// counts a record that the host had already deleted, or moved to the remote tier.
+func (h *host) setBackAt(p *partitionState, s sought) time.Time {
+	past, _ := h.pastOf(p)
+	for _, c := range slices.Backward(past) {
+		if c.byFault && !c.before.lacks(s) && c.after.lacks(s) {
+			return c.until
+		}
+	}
+	return h.destroyedAt(p, s)
+}

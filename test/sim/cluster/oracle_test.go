@@ -87,17 +87,13 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 	}
 	var destroyed time.Time
 	for _, h := range w.hosts {
-		if at := h.destroyedAt(p, s); at.After(destroyed) {
+		if at := h.setBackAt(p, s); at.After(destroyed) {
 			destroyed = at
 		}
 	}
 	accept := func(why string, since time.Time) error {
 		w.coverage.hit("records: lost, " + why)
 		w.losses = append(w.losses, loss{p, s, since})
-		return nil
-	}
-	if w.deletedBeforeRollback(p, s, committedIn) {
-		w.coverage.hit("records: lost, after DeleteRecords")
 		return nil
 	}
 	objection := errors.New("every leader since had it when it was elected")
@@ -128,17 +124,6 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 		return accept("every copy was destroyed", destroyed)
 	}
 	return objection
-}
-
-// deletedBeforeRollback reports whether an acknowledged DeleteRecords removed the record before a disk was replaced. That
-// disk can have a lower log start offset again, and so make the record look lost.
-func (w *world) deletedBeforeRollback(p *partitionState, s sought, committedIn int32) bool {
-	return slices.ContainsFunc(w.deletions[topicPartition{p.topic.name, p.id}], func(d *deletion) bool {
-		latest, _ := d.epochs.Latest()
-		deleted := d.acknowledged && d.topic == p.topic.id && 0 <= s.offset && s.offset < d.before &&
-			committedIn <= latest.Epoch
-		return deleted && slices.ContainsFunc(w.hosts, func(h *host) bool { return h.lost(true).After(d.at) })
-	})
 }
 
 // inOtherHistory reports whether a replica has moved the record's offset to the remote tier, but with another record.
