@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -35,6 +36,8 @@ type queue struct {
 	records map[queued]*fate
 	// stateLost is set if a share partition's state is gone, which takes a loss on all replicas of the state topic.
 	stateLost bool
+	// addedAssigned is set once a member was assigned the partition that is added during the faults.
+	addedAssigned atomic.Bool
 }
 
 // queued identifies a record. After an unclean election, two records can have the same offset.
@@ -130,6 +133,12 @@ func (m *shareMember) heartbeat(ctx context.Context) (topics int) {
 	if m.epoch = r.MemberEpoch; r.Assignment == nil {
 		return 0
 	}
+	added := int32(m.w.kinds[events].partitions - 1) // no other topic has a partition with this number
+	for _, t := range r.Assignment.TopicPartitions {
+		if slices.Contains(t.Partitions, added) {
+			m.q.addedAssigned.Store(true)
+		}
+	}
 	return len(r.Assignment.TopicPartitions)
 }
 
@@ -141,7 +150,12 @@ func (m *shareMember) run(ctx context.Context) {
 			m.heartbeat(ctx)
 		}
 		kind := kinds[m.rng.IntN(len(kinds))]
-		m.consume(ctx, topicPartition{kind.name, int32(m.rng.IntN(kind.partitions))}, false)
+		// Until the group has assigned a partition, it may initialize its state again. No real client fetches it earlier.
+		partitions := kind.partitions
+		if !m.q.addedAssigned.Load() {
+			partitions -= kind.added
+		}
+		m.consume(ctx, topicPartition{kind.name, int32(m.rng.IntN(partitions))}, false)
 	}
 }
 
