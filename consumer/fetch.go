@@ -202,7 +202,9 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 	req.IsolationLevel = int8(c.o.Isolation)
 	req.Rack = c.o.ClientRack
 	req.SessionID, req.SessionEpoch = s.id, s.epoch
-	topics := map[string]int{}
+	// A topic that was recreated with fewer partitions has two IDs here, because the assigned partitions that it lacks
+	// keep the old one. Its other partitions would fail for good if they were requested under that.
+	topics := map[topicKey]int{}
 	for _, tp := range c.order {
 		tag, ok := tags[tp]
 		if !ok {
@@ -213,10 +215,11 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 			continue
 		}
 		s.parts[tp] = in
-		i, ok := topics[tp.Topic]
+		topic := topicKey{tp.Topic, in.id}
+		i, ok := topics[topic]
 		if !ok {
 			i = len(req.Topics)
-			topics[tp.Topic] = i
+			topics[topic] = i
 			t := kmsg.NewFetchRequestTopic()
 			t.Topic, t.TopicID = tp.Topic, in.id
 			req.Topics = append(req.Topics, t)
@@ -226,15 +229,16 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 		p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = toWire(tag.current), toWire(tag.last), -1
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
-	forgotten := map[string]int{}
+	forgotten := map[topicKey]int{}
 	for tp, in := range s.parts {
 		if _, ok := tags[tp]; ok {
 			continue
 		}
-		i, ok := forgotten[tp.Topic]
+		topic := topicKey{tp.Topic, in.id}
+		i, ok := forgotten[topic]
 		if !ok {
 			i = len(req.ForgottenTopics)
-			forgotten[tp.Topic] = i
+			forgotten[topic] = i
 			t := kmsg.NewFetchRequestForgottenTopic()
 			t.Topic, t.TopicID = tp.Topic, in.id
 			req.ForgottenTopics = append(req.ForgottenTopics, t)

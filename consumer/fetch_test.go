@@ -420,3 +420,20 @@ func TestPollAndClose(t *testing.T) {
 		v.want("events", len(v.happened()), "1")
 	})
 }
+
+func TestFetchNamesEachPartitionByItsOwnTopicID(t *testing.T) {
+	gone, current := TopicPartition{"t", 2}, TopicPartition{"t", 0}
+	ids := map[int32][16]byte{gone.Partition: {1}, current.Partition: {2}}
+	c := &Consumer{order: []TopicPartition{gone, current}, parts: map[TopicPartition]*partition{}}
+	tags := map[TopicPartition]fetchTag{}
+	for _, tp := range c.order {
+		c.parts[tp], tags[tp] = &partition{tp: tp, m: &machine{id: ids[tp.Partition]}}, fetchTag{}
+	}
+	for _, topic := range c.fetchRequest(&fetcher{}, tags, 0).Topics {
+		for _, p := range topic.Partitions {
+			if want := ids[p.Partition]; topic.TopicID != want {
+				t.Errorf("partition %d is fetched with the topic ID %v, want %v", p.Partition, topic.TopicID, want)
+			}
+		}
+	}
+}
