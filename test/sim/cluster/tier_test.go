@@ -35,11 +35,12 @@ type remoteTier struct {
 
 // remoteLog is the committed manifest of one partition.
 type remoteLog struct {
-	manifest   *tier.Manifest
-	referenced map[string]bool
-	highest    int64        // the highest end ever
-	lost       []tier.Entry // every lost range ever
-	damaged    bool         // a fault has damaged the manifest since it was written
+	expiredBelow int64 // the highest log start offset of any manifest
+	manifest     *tier.Manifest
+	referenced   map[string]bool
+	highest      int64        // the highest end ever
+	lost         []tier.Entry // every lost range ever
+	damaged      bool         // a fault has damaged the manifest since it was written
 	// replaced has the objects of replaced histories, which stay for log.discarded.retention.ms.
 	replaced map[string]bool
 	// records has what each offset has held, oldest first.
@@ -337,7 +338,7 @@ func (r *remoteTier) committed(p *partitionState) error {
 	old, before := l.manifest, l.referenced
 	l.manifest, l.referenced, l.highest = m, map[string]bool{}, max(l.highest, m.End())
 	rebuilt := l.damaged // a manifest that is rebuilt does not know its predecessor
-	l.damaged = false
+	l.damaged, l.expiredBelow = false, max(l.expiredBelow, old.LogStart)
 	if !rebuilt && (m.Owner.Compare(old.Owner) < 0 || m.Sequence != old.Sequence+1) {
 		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
 	}
@@ -358,6 +359,8 @@ func (r *remoteTier) committed(p *partitionState) error {
 	for _, e := range entries {
 		l.referenced[e.Object] = true
 		switch {
+		case rebuilt && e.End <= l.expiredBelow:
+			// Only the lost manifest had told a new leader that retention has deleted this object.
 		case e.Lost() && !slices.Contains(l.lost, e):
 			r.w.coverage.hit("tier: lost ranges")
 			l.lost = append(l.lost, e)
