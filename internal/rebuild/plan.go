@@ -69,11 +69,12 @@ type NodeSummary struct {
 // planner holds the state of New.
 type planner struct {
 	Options
-	plan    *Plan
-	old     *metadata.Image
-	next    *metadata.Delta
-	err     error // the first failure of add
-	reports map[int32]*Report
+	plan           *Plan
+	warnedOutdated bool // see warnIfOutdated
+	old            *metadata.Image
+	next           *metadata.Delta
+	err            error // the first failure of add
+	reports        map[int32]*Report
 	// generations is how many generations the new quorum is ahead of the surviving metadata.
 	generations int64
 }

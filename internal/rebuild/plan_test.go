@@ -197,7 +197,7 @@ func TestASurvivorThatWasOutOfSyncIsElectedUncleanlyWithAWarning(t *testing.T) {
 
 func TestThePlanWarnsIfTheMetadataIsOlderThanTheLogs(t *testing.T) {
 	plan, _ := recovered(t, options(surviving(t), map[int32][]Replica{1: {orders(50, 100)}}))
-	want := "topic orders: the disks have later leader epochs of partition 0 than the metadata"
+	want := "the metadata is older than the logs, as the leader epochs of orders-0 show"
 	if len(plan.Warnings) != 1 || !strings.HasPrefix(plan.Warnings[0], want) {
 		t.Errorf("got the warnings %q, want %q", plan.Warnings, want)
 	}

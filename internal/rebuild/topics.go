@@ -184,15 +184,12 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 	}
 	tiered := p.next.Current().Tiered(name)
 	states := map[State][]int32{}
-	var outdated []int32 // partitions that have had an election since this copy of the metadata
 	for index := range count {
 		before, size := like, factor
 		if exists {
 			if known, ok := old.Partition(index); ok {
 				before, size = known, len(known.Replicas)-len(known.RemovingReplicas)
-				if p.mayHaveLeftISR(known, byIndex[index]) {
-					outdated = append(outdated, index)
-				}
+				p.warnIfOutdated(name, known, byIndex[index])
 			}
 		}
 		if before.Reassigning() {
@@ -217,11 +214,6 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 		p.add(rec)
 		p.plan.Partitions = append(p.plan.Partitions, outcome)
 		states[outcome.State] = append(states[outcome.State], index)
-	}
-	if len(outdated) > 0 {
-		p.warn("topic %s: the disks have later leader epochs of partition %s than the metadata, which therefore cannot "+
-			"show that a surviving replica was in sync; records that only lost brokers had are lost", name,
-			display.IDs(outdated))
 	}
 	if indexes := states[Offline]; len(indexes) > 0 {
 		p.warn("topic %s: partition %s had replicas only on lost disks and stays offline", name, display.IDs(indexes))
@@ -332,11 +324,16 @@ func (p *planner) partition(
 	return rec, outcome
 }
 
-// mayHaveLeftISR reports whether a lost broker may have had more records than the replicas that were found, although the
-// metadata shows those in sync. A disk with a later leader epoch proves that the metadata is older than the logs.
-func (p *planner) mayHaveLeftISR(before *metadata.Partition, found []located) bool {
+// warnIfOutdated warns once if a disk has a later leader epoch than the metadata. The metadata is then older than the
+// logs, as that of a removed voter is, and a replica of any partition may have left the ISR since.
+func (p *planner) warnIfOutdated(topic string, before *metadata.Partition, found []located) {
 	outdated := slices.ContainsFunc(found, func(l located) bool { return l.LastEpoch > before.LeaderEpoch })
-	return outdated && slices.ContainsFunc(before.Replicas, func(id int32) bool { return p.diskLost(before, id) })
+	if !outdated || p.warnedOutdated || len(p.lostBrokers()) == 0 {
+		return
+	}
+	p.warnedOutdated = true
+	p.warn("the metadata is older than the logs, as the leader epochs of %s-%d show; any partition with a replica on a "+
+		"lost broker may lack its latest records, even if it counts as recovered", topic, before.ID)
 }
 
 // inSyncReplicas returns the brokers that had every committed record of a partition, in ascending order.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	steleadmin "github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/rebuild"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -213,8 +215,7 @@ func (d *disaster) restore() error {
 // may have fallen out of sync before.
 func (d *disaster) recoverQuorum() error {
 	// A controller that was removed from the quorum has only old metadata, which cannot show who fell out of sync.
-	voters := slices.DeleteFunc(slices.Clone(d.hosts[:3]), func(h *host) bool { return !h.node().Quorum().Status().Voting })
-	voter := pick(d.rng, voters...)
+	voter := pick(d.rng, d.currentVoters()...)
 	survivors := []*host{voter, d.hosts[3]}
 	if d.rng.IntN(3) > 0 {
 		for _, h := range survivors {
@@ -262,6 +263,18 @@ func (d *disaster) recoverQuorum() error {
 		}
 	}
 	return nil
+}
+
+// currentVoters returns the voters among the first three nodes, according to the controller that has committed most. One
+// that was removed while it was down still takes itself for a voter.
+func (d *disaster) currentVoters() []*host {
+	latest := slices.MaxFunc(d.hosts[:d.controllers], func(a, b *host) int {
+		return cmp.Compare(a.node().Quorum().Status().HighWatermark, b.node().Quorum().Status().HighWatermark)
+	})
+	return slices.DeleteFunc(slices.Clone(d.hosts[:3]), func(h *host) bool {
+		isHost := func(v quorum.Voter) bool { return int(v.VoterID) == h.id }
+		return !slices.ContainsFunc(latest.node().Quorum().Status().Voters, isHost)
+	})
 }
 
 // rebuildQuorum makes the first survivor the only voter.
