@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -92,6 +93,26 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 			if got, want := x.offsets(), intact.offsets(); !slices.Equal(got, want) || !slices.Equal(x.aborted(), intact.aborted()) {
 				t.Errorf("the repaired log has offsets %v and aborted transactions %v, want %v and %v", got, x.aborted(),
 					want, intact.aborted())
+			}
+		})
+	}
+}
+
+func TestDamagedIndexOfAbortedTransactionsIsRebuilt(t *testing.T) {
+	t.Parallel()
+	otherProducer := index.FormatTxnEntries([]index.TxnEntry{{ProducerID: 9, LastOffset: 2, LastStableOffset: 3}})
+	for name, content := range map[string][]byte{"emptied, at the start": nil, "changed, by the scrub": otherProducer} {
+		t.Run(name, func(t *testing.T) {
+			intact, x := fourSegments(t), fourSegments(t).close()
+			x.put(txnName(2), content)
+			x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })
+			if strings.HasSuffix(name, "scrub") {
+				if _, err := x.log.Scrub(2, func(int) error { return nil }); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got, want := x.aborted(), intact.aborted(); !slices.Equal(got, want) {
+				t.Errorf("the aborted transactions are %v, want %v", got, want)
 			}
 		})
 	}

@@ -40,11 +40,7 @@ func (l *Log) Repair(base int64, peers []Peer) error {
 		return err
 	}
 	defer r.view.Release()
-	// Recovery truncates at corruption, and at offset gaps, above the recovery point.
-	if err := l.Flush(); err != nil {
-		return err
-	}
-	if err := l.savePositionsNow(); err != nil {
+	if err := l.flushForRewrite(); err != nil {
 		return err
 	}
 	err = r.splice(peers)
@@ -67,6 +63,14 @@ func (l *Log) ReportUnrepaired(d Damage, cause error) {
 	l.event(Event{Kind: EventUnrepaired, From: d.From, To: d.To, Cause: fmt.Sprintf("%s: %v. Start the other "+
 		"replicas or restore the file from a backup; otherwise move consumers to offset %d, or give up the "+
 		"batches with stele log salvage", l.path(logName(d.Base)), cause, d.To)})
+}
+
+// flushForRewrite flushes the log and saves its recovery point, above which recovery truncates at corruption and at gaps.
+func (l *Log) flushForRewrite() error {
+	if err := l.Flush(); err != nil {
+		return err
+	}
+	return l.savePositionsNow()
 }
 
 func (l *Log) savePositionsNow() error {
@@ -151,11 +155,21 @@ func (r *repairing) adder(w *cleanedWriter) (func(record.Batch) error, error) {
 		return func(b record.Batch) error { return r.written(w.add(b, index.TxnEntry{}, false)) }, nil
 	}
 	// The index of aborted transactions was lost with the batches. Without it, read_committed would return their records.
+	return r.indexingAdder(w)
+}
+
+// producersAtStart returns the producer state at the start of the segment.
+func (r *repairing) producersAtStart() (producer.Table, error) {
 	snapshot, err := r.view.ProducersAt(max(r.view.list.segs[r.at].base, r.view.LocalLogStartOffset), nil)
 	if err != nil {
-		return nil, err
+		return producer.Table{}, err
 	}
-	producers, err := producer.ParseSnapshot(snapshot)
+	return producer.ParseSnapshot(snapshot)
+}
+
+// indexingAdder is an adder that builds a new index of aborted transactions from the batches.
+func (r *repairing) indexingAdder(w *cleanedWriter) (func(record.Batch) error, error) {
+	producers, err := r.producersAtStart()
 	return func(b record.Batch) error {
 		entry, aborted := producers.Appended(b, 0)
 		producers.Replicated(b.NextOffset())

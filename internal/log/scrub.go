@@ -143,7 +143,8 @@ func (l *Log) TakeSuspects() (bases []int64) {
 
 // Scrub checks the length, CRC, offsets and leader epoch of each batch in the segment that contains offset, and returns
 // the offset after that segment. Damage that a second scan confirms is reported once by EventDamaged; its offsets are
-// not served until Repair succeeds. A segment that is truncated, compacted or deleted meanwhile is skipped.
+// not served until Repair succeeds. A segment that is truncated, compacted or deleted meanwhile is skipped. An
+// incomplete index of aborted transactions is rebuilt.
 //
 // throttle is called, with no lock held, with the number of bytes before each read; its error ends the scan. A read
 // error takes the directory offline.
@@ -165,6 +166,9 @@ func (l *Log) Scrub(offset int64, throttle func(bytes int) error) (next int64, e
 	if err == nil {
 		err = s.record(found)
 	}
+	if err == nil && len(found) == 0 && s.hasMarkers {
+		err = l.checkTxnIndex(s.seg.base)
+	}
 	return s.limit, ignoreChanged(err)
 }
 
@@ -184,6 +188,7 @@ type scrubbing struct {
 	disk        io.ReaderAt
 	size, limit int64 // bytes, and the offset after the segment
 	incomplete  bool  // see segmentState
+	hasMarkers  bool  // the scan has met a transaction marker
 	logStart    int64
 	epochs      epoch.Cache
 	truncations int
@@ -290,6 +295,7 @@ func (s *scrubbing) scan() (found []damagedRange, err error) {
 		if want, ok := epochDiffers(s.epochs, s.logStart, header); ok {
 			found = addEpochMismatch(found, header, pos, want)
 		}
+		s.hasMarkers = s.hasMarkers || header.IsControl()
 		pos, next = end, header.NextOffset()
 	}
 	if open {

@@ -1,6 +1,7 @@
 package log
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/stelelog/stele/internal/log/index"
@@ -104,7 +105,9 @@ func (d *loader) lostTxnIndexes() ([]int, error) {
 	var lost []int
 	for i := range min(d.recoverFrom, len(d.segs)) {
 		seg, st := d.segs[i], &d.states[i]
-		if d.belowStart(i) || st.size == 0 || len(st.txns) > 0 || has[txnName(seg.base)] {
+		// Only a large segment gets an empty index on purpose. That of a small one may have been emptied.
+		knownEmpty := has[txnName(seg.base)] && st.size >= emptyTxnIndexFrom
+		if d.belowStart(i) || st.size == 0 || len(st.txns) > 0 || knownEmpty {
 			continue
 		}
 		if data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(st.end))); err == nil {
@@ -117,4 +120,56 @@ func (d *loader) lostTxnIndexes() ([]int, error) {
 		lost = append(lost, i)
 	}
 	return lost, nil
+}
+
+// checkTxnIndex rewrites the sealed segment at base if its transaction index lacks an aborted transaction, whose records
+// read_committed would return. The index has no checksum, so only a replay shows that it was emptied or changed. The
+// segment's batches must be intact. Compacted logs are skipped, because their markers outlive their transactions.
+func (l *Log) checkTxnIndex(base int64) error {
+	if !l.rewriting.TryLock() {
+		return nil // the segment may be about to be replaced; the next scrub checks it
+	}
+	defer l.rewriting.Unlock()
+	l.mu.Lock()
+	r := &repairing{l: l, dir: l.o.Dir, view: l.View(), truncations: l.truncations}
+	l.mu.Unlock()
+	v := r.view
+	defer v.Release()
+	if v.closed || v.MayBeCompacted() || len(l.Damaged()) > 0 {
+		return nil
+	}
+	r.at = v.list.find(base)
+	if sealed := r.at+1 < len(v.list.segs); !sealed || v.list.segs[r.at].base != base || base < v.LocalLogStartOffset {
+		return nil
+	}
+	producers, err := r.producersAtStart()
+	if err != nil {
+		return err
+	}
+	seg, st, complete := v.list.segs[r.at], v.state(r.at), true
+	err = replaySegment(r.dir, &producers, seg, st, base, st.end, 0, func(want index.TxnEntry) {
+		complete = complete && slices.ContainsFunc(st.txns, func(e index.TxnEntry) bool {
+			return e.ProducerID == want.ProducerID && e.LastOffset == want.LastOffset && e.FirstOffset <= want.FirstOffset
+		})
+	})
+	if err != nil || complete {
+		return err
+	}
+	if err := l.flushForRewrite(); err != nil {
+		return err
+	}
+	err = r.rewrite(r.at, r.at+1, "", func(w *cleanedWriter) error {
+		add, err := r.indexingAdder(w)
+		if err != nil {
+			return err
+		}
+		return r.scanLocal(r.at, 0, st.size, add)
+	}, nil)
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.event(Event{Kind: EventRebuilt, From: base, To: st.end, Cause: txnName(base) + ": lacked an aborted transaction"})
+	return nil
 }
