@@ -213,6 +213,23 @@ func TestOldDiskGivesUpUncommittedRecordsThatALaterLeaderReplaced(t *testing.T) 
 	})
 }
 
+func TestNewLeaderTakesOverTheDeletionOfAllRemoteRecords(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.write(1, 100)
+		c.catchUp(2)
+		settle(time.Minute)
+		c.expectLog(2, 0, 100, 100)
+		c.broker(2).paused.Store(true)
+		c.must(c.broker(1).partition("t").log().AdvanceLogStart(100, "DeleteRecords"))
+		settle(time.Minute)
+		c.elect(2)
+		settle(time.Minute)
+		if start := c.positions(2).LogStart; start != 100 || strings.Contains(c.broker(2).logs.String(), "in neither tier") {
+			t.Errorf("the log starts at %d, want 100 and no report of lost records\n%s", start, c.broker(2).logs)
+		}
+	})
+}
+
 // damages are the ways in which a test harms one object.
 var damages = map[string]func(c *tiers, key string){
 	"removed": func(c *tiers, key string) { c.must(c.bucket.Store.Delete(c.t.Context(), []string{key})) },

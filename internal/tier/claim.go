@@ -163,8 +163,30 @@ func (w *worker) claim() error {
 		if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(next.remote()) }); err != nil {
 			return err
 		}
+		if err := w.adoptStartOfEmpty(next); err != nil {
+			return err
+		}
 	}
 	return w.reconcile(next, rel.agreed.end)
+}
+
+// adoptStartOfEmpty raises the log start offset over remote records that the previous leader has deleted, if it has deleted
+// all of them. Such a manifest has no leader epoch left by which AdoptRemote could recognize this log, and the records
+// would be reported as lost. No local record is deleted on its word. After an unclean election it may be that of another
+// history, so the report is then right.
+func (w *worker) adoptStartOfEmpty(m *Manifest) error {
+	if m.End() > m.LogStart || w.unclean {
+		return nil
+	}
+	return w.replica.Update(w.role, func(l *log.Log) error {
+		v := l.View()
+		start, target := v.LogStartOffset, min(m.LogStart, v.LocalLogStartOffset, v.HighWatermark)
+		v.Release()
+		if target <= start {
+			return nil
+		}
+		return l.AdvanceLogStart(target, "the remote log's start")
+	})
 }
 
 // checkConflict fails if claiming m would remove uploaded records that nobody chose to give up.
