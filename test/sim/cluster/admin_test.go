@@ -338,11 +338,12 @@ func epochsOf(p *replica.Partition) epoch.Cache {
 }
 
 // covers reports whether d applied to the record at offset of a log with these epochs, and not to another record that
-// had its offset before an unclean election.
+// had its offset before an unclean election. It also covers an older record that returns to a deleted offset with an old
+// disk: the deletion has removed the leader epochs by which a group could tell the two apart.
 func (d *deletion) covers(offset int64, epochs epoch.Cache) bool {
 	then, existed := d.epochs.ForOffset(offset)
 	now, exists := epochs.ForOffset(offset)
-	return offset < d.before && existed && exists && then == now
+	return offset < d.before && existed && exists && now <= then
 }
 
 func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {

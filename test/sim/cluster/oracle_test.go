@@ -96,10 +96,6 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 		w.losses = append(w.losses, loss{p, s, since})
 		return nil
 	}
-	if w.deletedFromStore(p, s) {
-		w.coverage.hit("records: lost, after DeleteRecords")
-		return nil
-	}
 	objection := errors.New("every leader since had it when it was elected")
 	for _, e := range p.elections {
 		lacked := func(c diskCopy) bool { return c.lacks(s) || w.inOtherHistory(p, s, c) }
@@ -128,14 +124,6 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 		return accept("every copy was destroyed", destroyed)
 	}
 	return objection
-}
-
-// deletedFromStore reports whether a DeleteRecords request has removed the record from the remote log. If its leader then
-// fails, the next one may still have the old log start offset.
-func (w *world) deletedFromStore(p *partitionState, s sought) bool {
-	requested := func(d *deletion) bool { return s.offset < d.before }
-	return w.tiers(p) && 0 <= s.offset && s.offset < w.remote.log(p).expiredBelow &&
-		slices.ContainsFunc(w.deletions[topicPartition{p.topic.name, p.id}], requested)
 }
 
 // inOtherHistory reports whether a replica has moved the record's offset to the remote tier, but with another record.
