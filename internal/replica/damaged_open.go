@@ -14,7 +14,10 @@ import (
 )
 
 // errReplaceable replaces a *log.DamagedFlushedError once another broker has shown that it leads the partition.
-var errReplaceable = errors.New("the damaged log is about to be truncated and replicated again")
+// It is a storage error, so that a client with old metadata retries.
+var errReplaceable error = &log.StorageError{
+	Op: "open", Err: errors.New("the damaged log is about to be truncated and replicated again"),
+}
 
 // replaceInterval is the time between attempts to truncate one damaged log. Each scans and copies its segments.
 const replaceInterval = time.Minute
