@@ -73,3 +73,9 @@ func contentDiverges(v *log.View, in *FetchPartition) (to core.OffsetAndEpoch, d
 	latest, known := v.Epochs.TruncateFromEnd(theirs.Offset + 1).Latest()
 	return core.OffsetAndEpoch{Offset: latest.StartOffset, Epoch: in.LastFetchedEpoch}, known
 }
+
+// hasEpochOfOtherHistory reports whether a follower that has just started has records of a leader epoch that the controllers
+// have yet to issue. Kafka's response, OFFSET_OUT_OF_RANGE, would make it retry the same fetch without ever truncating.
+func hasEpochOfOtherHistory(in *FetchPartition, leader *core.Role) bool {
+	return in.LastBatch != (BatchChecksum{}) && leader.Kind == core.RoleLeader && in.LastFetchedEpoch > leader.LeaderEpoch
+}

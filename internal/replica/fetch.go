@@ -318,6 +318,10 @@ func (p *Partition) read(
 		return nil
 	}
 	d, err := role.CheckFetchOffset(q, pos, v.Epochs)
+	if hasEpochOfOtherHistory(in, role) {
+		latest := core.OffsetAndEpoch{Offset: pos.End, Epoch: role.LeaderEpoch}
+		d, err = core.FetchDecision{Diverging: true, DivergingEpoch: latest}, nil
+	}
 	if err != nil {
 		return err
 	}

@@ -167,28 +167,33 @@ func TestFollowerKeepsRecordsThatDifferFromTheRemoteOnes(t *testing.T) {
 	})
 }
 
-// The follower's offsets 20 to 29 have the leader's epoch but other records, as after a rollback of the controllers.
-func TestRestartedFollowerReplacesOtherRecordsOfTheSameEpoch(t *testing.T) {
-	withTiers(t, 2, func(t *testing.T, c *tiers) {
-		c.keepLocal(-1)
-		c.write(1, 20)
-		c.broker(2).paused.Store(true)
-		other := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
-		other.SetBaseOffset(20)
-		other.SetPartitionLeaderEpoch(0)
-		_, err := c.broker(2).partition("t").log().AppendAsFollower(other, 0)
-		c.must(err)
-		c.write(1, 50)
-		c.restart(2, nil)
-		c.elect(1)
-		settle(time.Minute)
-		c.expectLog(2, 0, 0, 50)
-		c.elect(2)
-		settle(5 * time.Second)
-		if got := c.firstTimestamp(2, 20); got != 20 {
-			t.Errorf("offset 20 of the former follower has timestamp %d, want 20: that of the leader's record", got)
-		}
-	})
+// The follower's offsets 20 to 29 are other records than the leader's, as after a rollback of the controllers. They have
+// the leader's epoch, or one that has not been issued again.
+func TestRestartedFollowerReplacesTheRecordsOfAnotherHistory(t *testing.T) {
+	for name, leaderEpoch := range map[string]int32{"same epoch": 0, "later epoch": 9} {
+		t.Run(name, func(t *testing.T) {
+			withTiers(t, 2, func(t *testing.T, c *tiers) {
+				c.keepLocal(-1)
+				c.write(1, 20)
+				c.broker(2).paused.Store(true)
+				other := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
+				other.SetBaseOffset(20)
+				other.SetPartitionLeaderEpoch(leaderEpoch)
+				_, err := c.broker(2).partition("t").log().AppendAsFollower(other, leaderEpoch)
+				c.must(err)
+				c.write(1, 50)
+				c.restart(2, nil)
+				c.elect(1)
+				settle(time.Minute)
+				c.expectLog(2, 0, 0, 50)
+				c.elect(2)
+				settle(5 * time.Second)
+				if got := c.firstTimestamp(2, 20); got != 20 {
+					t.Errorf("offset 20 of the former follower has timestamp %d, want 20: that of the leader's record", got)
+				}
+			})
+		})
+	}
 }
 
 // The old disk ends with records that were never committed, and that the next leader has replaced and uploaded.

@@ -46,9 +46,10 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 	}
 	c.write("orders", "new", 30)
 	c.start(3)
-	third := c.nodes[2]
+	third, wasReset := c.nodes[2], false
 	c.eventually(func() error {
-		if contains(third.Log(), "other records at offset", "stele quorum reset") == nil {
+		if !wasReset && contains(third.Log(), "other records at offset", "stele quorum reset") == nil {
+			wasReset = true
 			third.Kill()
 			_, err := c.paste("stele quorum reset --data-dir " + third.dir + " --set node.id=3")
 			c.must(err)
@@ -56,7 +57,7 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 		}
 		dump, _ := c.paste("stele log dump --records " + third.dir + "/orders-0/*.log") // it fails during a truncation
 		if strings.Contains(dump, `"old-`) {
-			return errors.New("node 3 still has records of the abandoned history")
+			return fmt.Errorf("node 3 still has records of the abandoned history:\n%s", third.Log())
 		}
 		return contains(dump, `"new-0-`, `"new-29-`)
 	})
