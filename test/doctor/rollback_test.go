@@ -41,8 +41,8 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 	c.nodes[0].dir, c.nodes[1].dir = saved[0], saved[1]
 	startTwo()
 	for c.quorumEpoch() < abandonedEpoch { // after an extra election, node 3 would lead and the others would stop
-		c.must(c.nodes[0].Stop(waitTimeout))
-		c.start(1)
+		c.killAll()
+		startTwo()
 	}
 	c.write("orders", "new", 30)
 	c.start(3)
