@@ -329,6 +329,10 @@ func (q *queue) drain() error {
 				if len(due) < before {
 					deadline = time.Now().Add(healTime)
 				}
+				// Only a heartbeat makes the group initialize an added partition, and faults may have failed all so far.
+				if stalled := time.Until(deadline) < healTime/2; stalled && !q.addedAssigned.Load() {
+					m.heartbeat(context.Background())
+				}
 				if time.Sleep(20 * time.Millisecond); time.Now().After(deadline) {
 					err = fmt.Errorf("S1: the share group has not settled %d records, the first is %+v", len(due), due[0])
 				}
