@@ -106,7 +106,12 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 			return accept("an unclean election was chosen", e.from)
 		}
 		// Without eligible leader replicas, the operator has chosen that the last ISR member is elected as it is.
-		lostOwnCopy := slices.Contains(e.inSync, e.leader) && !w.hosts[e.leader-1].destroyedAt(p, s).IsZero()
+		// In a tiered partition that does not explain a record which the leader could have found in the store.
+		lostAt := w.hosts[e.leader-1].setBackAt(p, s)
+		if w.tiers(p) {
+			lostAt = w.hosts[e.leader-1].destroyedAt(p, s)
+		}
+		lostOwnCopy := slices.Contains(e.inSync, e.leader) && !lostAt.IsZero()
 		if !w.eligible && lostOwnCopy {
 			return accept("replicas are not compared", e.from)
 		}
