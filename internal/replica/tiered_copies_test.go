@@ -196,8 +196,9 @@ func TestRestartedFollowerReplacesTheRecordsOfAnotherHistory(t *testing.T) {
 	}
 }
 
-// The old disk ends with records that were never committed, and that the next leader has replaced and uploaded.
-func TestOldDiskGivesUpUncommittedRecordsThatALaterLeaderReplaced(t *testing.T) {
+// The old disk ends with records above its high watermark, and the store has others of a later epoch there. They may be
+// uncommitted, but after a rollback of the whole cluster and a crash, acknowledged records look just the same.
+func TestOldDiskKeepsRecordsAboveItsHighWatermarkThatDifferFromLaterRemoteOnes(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
 		c.keepLocal(-1)
 		c.write(1, 30)
@@ -213,8 +214,9 @@ func TestOldDiskGivesUpUncommittedRecordsThatALaterLeaderReplaced(t *testing.T) 
 		c.restart(2, nil)
 		c.elect(2)
 		settle(time.Minute)
-		c.expectProblems(2)
-		c.expectRecords(2, 0, "0-29:e0 30-89:e1")
+		c.expectProblems(2, "conflict 30-90")
+		c.expectRemote(0, 90)
+		c.expectRecords(2, 0, "0-39:e0")
 	})
 }
 

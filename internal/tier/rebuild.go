@@ -201,9 +201,6 @@ func (w *worker) continueRemote() error {
 		return nil
 	}
 	m.KeepLocal = false
-	if err := w.truncateSuperseded(m); err != nil {
-		return err
-	}
 	rel, err := w.relate(m)
 	if err != nil {
 		return err
@@ -227,27 +224,6 @@ func (w *worker) continueRemote() error {
 		return err
 	}
 	return w.completeTransactions(m)
-}
-
-// truncateSuperseded removes uncommitted records at whose offsets a later leader has uploaded others, as a follower of
-// that leader would have. An old disk can still have them. They would otherwise count as a conflict, and the new leader
-// would assign the offsets of uploaded records again.
-func (w *worker) truncateSuperseded(m *Manifest) error {
-	return w.replica.Update(w.role, func(l *log.Log) error {
-		v := l.View()
-		h, committed := historyOf(v), v.HighWatermark
-		v.Release()
-		unshared := h.unshared(m)
-		if unshared.empty() || unshared.from >= h.end || unshared.from < committed {
-			return nil
-		}
-		ours, knowsOurs := h.epochs.ForOffset(h.end - 1)
-		theirs, knowsTheirs := m.remote().Epochs.ForOffset(unshared.from)
-		if !knowsOurs || !knowsTheirs || theirs <= ours {
-			return nil
-		}
-		return l.TruncateTo(unshared.from, "a later leader has uploaded other records at these offsets")
-	})
 }
 
 // completeManifest prepares m for a leader that will continue at its end. Such a leader has no records that would show
