@@ -61,14 +61,28 @@ const MaxReports = 1000
 // Unknown reports whether the replica may have records that no report shows.
 func (l Log) Unknown() bool { return l.State != HasLog && l.State != NoLog }
 
-// Damaged reports whether the log is unreadable, but its last epoch and end offset are known.
+// Damaged reports whether the log is unreadable, but its end offset is known.
 func (l Log) Damaged() bool { return l.State == Unreadable && l.EndOffset > 0 }
 
 // Awaited reports whether an election of best must wait for l, because l may have committed records that best lacks.
 func (l Log) Awaited(best Log) bool {
-	covered := l.Damaged() && best.Required && best.State == HasLog && min(l.LastEpoch, best.LastEpoch) >= 0 &&
-		(best.LastEpoch > l.LastEpoch || best.LastEpoch == l.LastEpoch && best.EndOffset >= l.EndOffset)
+	covered := l.Damaged() && best.covers(l)
 	return l.Required && l.Unknown() && !covered
+}
+
+// covers reports whether l has every committed record that the damaged log is known to have had.
+func (l Log) covers(damaged Log) bool {
+	// Only a required log is known to have no other records at committed offsets.
+	if !l.Required || l.State != HasLog {
+		return false
+	}
+	// A partition directory that was removed has lost its epochs too, and only a checkpoint shows its end. Waiting for
+	// it would keep the partition offline after a full outage, although the other replicas are intact.
+	epochsLost := damaged.LastEpoch < 0
+	if epochsLost || l.LastEpoch == damaged.LastEpoch {
+		return l.EndOffset >= damaged.EndOffset
+	}
+	return l.LastEpoch > damaged.LastEpoch
 }
 
 // MostComplete returns the log to elect; ok is false if no replica has reported one. Of equal logs it returns the

@@ -97,6 +97,10 @@ func (k *outage) expect(want string) {
 func TestMostCompleteReplicaIsElectedOnceAllHaveReported(t *testing.T) {
 	t.Parallel()
 	wiped, failed := candidate.Log{State: candidate.NoLog}, candidate.Log{State: candidate.Unreadable}
+	damaged := func(epoch int32, end int64) candidate.Log {
+		return candidate.Log{State: candidate.Unreadable, LastEpoch: epoch, EndOffset: end}
+	}
+	const epochsLost = -1
 	for name, c := range map[string]struct {
 		logs [3]candidate.Log
 		want string
@@ -107,6 +111,11 @@ func TestMostCompleteReplicaIsElectedOnceAllHaveReported(t *testing.T) {
 		"two wiped disks":                        {[3]candidate.Log{held(0, 9), wiped, wiped}, "1"},
 		"all disks wiped":                        {[3]candidate.Log{wiped, wiped, wiped}, "none"},
 		"failed directory":                       {[3]candidate.Log{held(0, 9), failed, held(0, 9)}, "none"},
+		"damaged log that another contains":      {[3]candidate.Log{held(0, 9), damaged(0, 9), wiped}, "1"},
+		"damaged log with more records":          {[3]candidate.Log{held(0, 9), damaged(0, 10), wiped}, "none"},
+		"damaged log of a later epoch":           {[3]candidate.Log{held(0, 9), damaged(1, 5), wiped}, "none"},
+		"removed log that another contains":      {[3]candidate.Log{held(0, 9), damaged(epochsLost, 9), wiped}, "1"},
+		"removed log with more records":          {[3]candidate.Log{held(0, 9), damaged(epochsLost, 10), wiped}, "none"},
 		"high watermark beyond all logs": {
 			[3]candidate.Log{{EndOffset: 5, HighWatermark: 9}, held(0, 7), held(0, 6)}, "2 unclean",
 		},

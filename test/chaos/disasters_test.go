@@ -53,6 +53,10 @@ func TestSecuredClusterSurvivesDisasters(t *testing.T) {
 	}
 	check("after the repairs")
 
+	// The clean stop writes the checkpoints, so that the broker knows afterwards that it has lost records.
+	c.nodes[2].stop()
+	c.nodes[2].start()
+	c.settled("after a restart", "kept")
 	for _, n := range c.nodes {
 		n.kill()
 	}
