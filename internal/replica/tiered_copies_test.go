@@ -491,3 +491,19 @@ func TestObjectsOfAnEarlierReleaseAreComparedBatchByBatch(t *testing.T) {
 		}
 	})
 }
+
+// The end of an outage needs no operator, so the first warning must not hide a cause that does.
+func TestDamageThatAnOutageHadHiddenIsLogged(t *testing.T) {
+	withTiers(t, 1, func(t *testing.T, c *tiers) {
+		c.write(1, 20)
+		c.elect(-1)
+		c.must(c.bucket.Store.Put(t.Context(), c.bucket.Key(tp0, "manifest"), tier.BodyOf([]byte("not a manifest"))))
+		c.storeDown()
+		c.restart(1, wipe)
+		c.elect(1)
+		settle(time.Minute)
+		c.setFault(nil)
+		settle(time.Minute)
+		c.expectEvent(1, "stele tier repair")
+	})
+}

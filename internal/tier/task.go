@@ -18,18 +18,24 @@ type task struct {
 	m       *Manager
 	pause   time.Duration
 	failing bool
+	// damageReported is set once a missing or corrupt object has been reported, until the task succeeds.
+	damageReported bool
 }
 
 // finished records the outcome of an attempt and returns the jittered delay before a retry. subject names the
-// partition, if any. Failures are reported once per task, and at most once a second per broker.
+// partition, if any. A run of failures is reported when it begins, and again if damage turns out to be its cause.
 func (t *task) finished(err error, subject ledger.Entry) time.Duration {
 	m, limit := t.m, min(maxBackoff, max(t.m.o.Interval, time.Second))
 	switch {
 	case interrupted(err):
 		limit = time.Second
-	case t.failing != (err != nil):
-		t.failing = err != nil
-		m.report(err, subject)
+	case err == nil:
+		if t.failing {
+			m.reportRecovery()
+		}
+		t.failing, t.damageReported = false, false
+	default:
+		t.failed(err, subject)
 	}
 	if err == nil {
 		t.pause = 0
@@ -37,6 +43,25 @@ func (t *task) finished(err error, subject ledger.Entry) time.Duration {
 	}
 	t.pause = backoff.Next(t.pause, firstBackoff, limit)
 	return t.pause/2 + rand.N(t.pause/2)
+}
+
+// failed counts the task as failing, and reports err if it is news.
+func (t *task) failed(err error, subject ledger.Entry) {
+	began := !t.failing
+	if began {
+		t.failing = true
+		t.m.mu.Lock()
+		t.m.failing++
+		t.m.mu.Unlock()
+	}
+	// An outage ends by itself, but damage needs an operator. It must be reported even if it shows only after an outage,
+	// or if the limit on reports has dropped the first one.
+	newDamage := damaged(err) && !t.damageReported
+	if !began && !newDamage {
+		return
+	}
+	reported := t.m.reportFailure(err, subject)
+	t.damageReported = reported && damaged(err)
 }
 
 // stop withdraws a task that has ended from the count of failing ones.
@@ -48,24 +73,27 @@ func (t *task) stop() {
 	}
 }
 
-// report counts a task that has begun to fail or, if err is nil, has recovered.
-func (m *Manager) report(err error, event ledger.Entry) {
+// reportFailure records an event with err as its cause. It returns false if the limit of one a second has dropped it.
+func (m *Manager) reportFailure(err error, event ledger.Entry) bool {
 	m.mu.Lock()
-	var due bool
-	if err != nil {
-		m.failing++
-		due, _ = m.failures.Allow(time.Now(), 1)
-		m.reported = m.reported || due
-		event.Reason, event.Cause = ledger.RemoteStoreFailed, err.Error()
-	} else {
-		m.failing--
-		due = m.reported && m.failing == 0
-		m.reported = m.reported && !due
-		event = ledger.Entry{Reason: ledger.RemoteStoreRecovered}
-	}
+	due, _ := m.failures.Allow(time.Now(), 1)
+	m.reported = m.reported || due
 	m.mu.Unlock()
 	if due {
-		event.Info = ledger.TierInfo{}
+		event.Reason, event.Cause, event.Info = ledger.RemoteStoreFailed, err.Error(), ledger.TierInfo{}
 		ledger.Record(m.o.Logger, event)
+	}
+	return due
+}
+
+// reportRecovery counts a task that no longer fails. After the last one it records an event, if a failure had one.
+func (m *Manager) reportRecovery() {
+	m.mu.Lock()
+	m.failing--
+	due := m.reported && m.failing == 0
+	m.reported = m.reported && !due
+	m.mu.Unlock()
+	if due {
+		ledger.Record(m.o.Logger, ledger.Entry{Reason: ledger.RemoteStoreRecovered, Info: ledger.TierInfo{}})
 	}
 }

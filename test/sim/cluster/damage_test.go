@@ -248,14 +248,17 @@ func (w *world) repairManifests() {
 	if !w.tiering || !w.lossless {
 		return
 	}
-	for _, attrs := range w.lines.warnings(time.Now().Add(-time.Minute)) {
+	for _, attrs := range w.lines.warnings(w.lines.began) {
 		advised := strings.Contains(attrs["cause"], "the new leader may lack uploaded records") &&
 			strings.Contains(attrs["cause"], "stele tier repair")
 		if !advised {
 			continue
 		}
 		for _, p := range w.partitionsOf(attrs["topic"]) {
-			if fmt.Sprint(p.id) == attrs["partition"] {
+			w.mu.Lock()
+			stillDamaged := w.remote.log(p).damaged
+			w.mu.Unlock()
+			if stillDamaged && fmt.Sprint(p.id) == attrs["partition"] {
 				w.repairManifest(p)
 			}
 		}
