@@ -52,7 +52,10 @@ func atStart(file, signature, statement string) edit {
 	return edit{file, signature + " {\n", signature + " {\n" + statement + "\n"}
 }
 
-const maps = "internal/runtime/maps/"
+const (
+	maps      = "internal/runtime/maps/"
+	tableLoad = "t.capacity / abi.MapGroupSlots * maxAvgGroupLoad"
+)
 
 var edits = []edit{
 	// Random numbers. The cheap generator is also used for profiling, which depends on real time.
@@ -73,6 +76,10 @@ var edits = []edit{
 	{maps + "runtime.go", "typ.Hasher(", "replayHasher(typ)("},
 	{maps + "runtime_fast64.go", "typ.Hasher(", "replayHasher(typ)("},
 	{maps + "table.go", "maxTableCapacity = 1024", "maxTableCapacity = 1 << 15"}, // equal hashes cannot be split
+	// The load of so large a table overflows 16 bits unless the division comes first.
+	{maps + "table.go", "t.capacity > math.MaxUint16/maxAvgGroupLoad", "t.capacity > math.MaxUint16/2+1"},
+	{maps + "table.go", "(t.capacity * maxAvgGroupLoad) / abi.MapGroupSlots", tableLoad},
+	{maps + "table.go", "(t.capacity*maxAvgGroupLoad)/abi.MapGroupSlots", tableLoad},
 
 	// Preemption, and the fairness rules that depend on real time or on the process's earlier history.
 	atStart("runtime/proc.go", "func retake(now int64) uint32", "if debug.asyncpreemptoff != 0 { return 0 }"),
