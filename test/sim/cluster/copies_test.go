@@ -248,13 +248,57 @@ func (h *host) destroyedAt(p *partitionState, s sought) time.Time {
 }
 
 // setBackAt returns when a fault last made the host's log end before a record that it had, or zero. Unlike destroyedAt, it
-// counts a record that the host had already deleted, or moved to the remote tier.
+// counts a record that the host had already deleted, compacted, or moved to the remote tier.
 func (h *host) setBackAt(p *partitionState, s sought) time.Time {
 	past, _ := h.pastOf(p)
-	for _, c := range slices.Backward(past) {
-		if c.byFault && !c.before.lacks(s) && c.after.lacks(s) {
-			return c.until
+	heldAt := int64(-1) // the offset at which an earlier copy had the record
+	var setBack time.Time
+	for _, c := range past {
+		if offset, found := c.before.offsetOf(s); found {
+			heldAt = offset
+		}
+		if !c.byFault {
+			continue
+		}
+		lostRecord := !c.before.lacks(s) && c.after.lacks(s)
+		lostItsPlace := c.after.end() <= heldAt && heldAt < c.before.end()
+		if lostRecord || lostItsPlace {
+			setBack = c.until
 		}
 	}
-	return h.destroyedAt(p, s)
+	if setBack.IsZero() {
+		return h.destroyedAt(p, s)
+	}
+	return setBack
+}
+
+// eachBatch visits the batches of every segment, up to its first damaged one.
+func (c diskCopy) eachBatch(ids bool, visit func(*readBatch)) {
+	for _, l := range c {
+		for _, raw := range l.segments {
+			_ = readBatches(raw, ids, func(b *readBatch) error { // faults leave damage
+				visit(b)
+				return nil
+			})
+		}
+	}
+}
+
+// offsetOf returns the offset at which the copy has a record.
+func (c diskCopy) offsetOf(s sought) (offset int64, found bool) {
+	c.eachBatch(s.text == "", func(b *readBatch) {
+		if i := slices.IndexFunc(b.records, s.matches); i >= 0 {
+			offset, found = b.records[i].offset, true
+		}
+	})
+	return offset, found
+}
+
+// end returns the offset after the last record of the copy.
+func (c diskCopy) end() (end int64) {
+	for _, l := range c {
+		end = max(end, l.start)
+	}
+	c.eachBatch(false, func(b *readBatch) { end = max(end, b.last+1) })
+	return end
 }

@@ -156,25 +156,18 @@ func (w *world) returnedWithOtherHistory(p *partitionState, s sought, e election
 	if leader.setBackAt(p, s).IsZero() {
 		return false
 	}
-	differs := func(b *readBatch) error {
+	differs := false
+	slices.Concat(leader.copiesDuring(p, e.from, e.to)...).eachBatch(true, func(b *readBatch) {
 		for _, r := range b.records {
 			other := func(one *storedRecord) bool { return one.from.Before(e.from) && one.id != r.id }
-			versions := w.remote.log(p).records[r.offset]
+			otherInStore := slices.ContainsFunc(w.remote.log(p).records[r.offset], other)
 			sameInStore := w.remote.heldAt(p, sought{offset: r.offset, id: r.id}, e.from)
-			if r.offset <= s.offset && !sameInStore && slices.ContainsFunc(versions, other) {
-				return errFound
+			if r.offset <= s.offset && otherInStore && !sameInStore {
+				differs = true
 			}
 		}
-		return nil
-	}
-	for _, l := range slices.Concat(leader.copiesDuring(p, e.from, e.to)...) {
-		for _, raw := range l.segments {
-			if errors.Is(readBatches(raw, true, differs), errFound) {
-				return true
-			}
-		}
-	}
-	return false
+	})
+	return differs
 }
 
 const storeHadIt = "the store had it and was reachable"
