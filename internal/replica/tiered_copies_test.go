@@ -196,22 +196,38 @@ func TestRestartedFollowerReplacesTheRecordsOfAnotherHistory(t *testing.T) {
 	}
 }
 
+// leaveUncommittedRecords gives broker 2 the offsets 30-39 in epoch 0, above its high watermark. Broker 1 then writes and
+// uploads others in epoch 1.
+func (c *tiers) leaveUncommittedRecords() {
+	c.keepLocal(-1)
+	c.write(1, 30)
+	c.broker(2).paused.Store(true)
+	uncommitted := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
+	uncommitted.SetBaseOffset(30)
+	uncommitted.SetPartitionLeaderEpoch(0)
+	_, err := c.broker(2).partition("t").log().AppendAsFollower(uncommitted, 0)
+	c.must(err)
+	c.elect(1)
+	c.write(1, 100)
+	c.expectRemote(0, 90)
+	c.restart(2, nil)
+}
+
+func TestUncleanLeaderPrefersUploadedRecordsToItsUncommittedOnes(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.leaveUncommittedRecords()
+		c.electUncleanly(2)
+		settle(time.Minute)
+		c.expectProblems(2)
+		c.expectRecords(2, 0, "0-29:e0 30-89:e1")
+	})
+}
+
 // The old disk ends with records above its high watermark, and the store has others of a later epoch there. They may be
 // uncommitted, but after a rollback of the whole cluster and a crash, acknowledged records look just the same.
 func TestOldDiskKeepsRecordsAboveItsHighWatermarkThatDifferFromLaterRemoteOnes(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
-		c.keepLocal(-1)
-		c.write(1, 30)
-		c.broker(2).paused.Store(true)
-		uncommitted := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
-		uncommitted.SetBaseOffset(30)
-		uncommitted.SetPartitionLeaderEpoch(0)
-		_, err := c.broker(2).partition("t").log().AppendAsFollower(uncommitted, 0)
-		c.must(err)
-		c.elect(1)
-		c.write(1, 100)
-		c.expectRemote(0, 90)
-		c.restart(2, nil)
+		c.leaveUncommittedRecords()
 		c.elect(2)
 		settle(time.Minute)
 		c.expectProblems(2, "conflict 30-90")

@@ -201,6 +201,13 @@ func (w *worker) continueRemote() error {
 		return nil
 	}
 	m.KeepLocal = false
+	// After a clean election a difference is a conflict, and both histories are kept. After an unclean one the claim would
+	// give up the uploaded records, which were committed, for local ones that are not known to be.
+	if w.role.Unclean {
+		if err := w.truncateSuperseded(m); err != nil {
+			return err
+		}
+	}
 	rel, err := w.relate(m)
 	if err != nil {
 		return err
@@ -224,6 +231,26 @@ func (w *worker) continueRemote() error {
 		return err
 	}
 	return w.completeTransactions(m)
+}
+
+// truncateSuperseded removes the records above the high watermark at whose offsets a later leader has uploaded others, as
+// a follower of that leader would have.
+func (w *worker) truncateSuperseded(m *Manifest) error {
+	return w.replica.Update(w.role, func(l *log.Log) error {
+		v := l.View()
+		h, committed := historyOf(v), v.HighWatermark
+		v.Release()
+		unshared := h.unshared(m)
+		if unshared.empty() || unshared.from >= h.end || unshared.from < committed {
+			return nil
+		}
+		ours, knowsOurs := h.epochs.ForOffset(h.end - 1)
+		theirs, knowsTheirs := m.remote().Epochs.ForOffset(unshared.from)
+		if !knowsOurs || !knowsTheirs || theirs <= ours {
+			return nil
+		}
+		return l.TruncateTo(unshared.from, "a later leader has uploaded other records at these offsets")
+	})
 }
 
 // completeManifest prepares m for a leader that will continue at its end. Such a leader has no records that would show

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -36,9 +37,10 @@ func (s sought) matches(r readRecord) bool {
 type diskLog struct {
 	start         int64 // the base offset of the first segment
 	segments      [][]byte
-	highWatermark int64  // from the checkpoint
-	logStart      int64  // from the checkpoint
-	epochs        []byte // the leader epoch checkpoint
+	highWatermark int64      // from the checkpoint
+	logStart      int64      // from the checkpoint
+	epochs        []byte     // the leader epoch checkpoint
+	topic         kafka.UUID // zero if partition.metadata is damaged
 }
 
 // diskCopy is what a host has of a partition: a log, or two during a move between its directories.
@@ -64,6 +66,9 @@ func readCopy(disks *vfs.Mem, partition string) (c diskCopy) {
 			logStart:      checkpointed(disks, dir+"/log-start-offset-checkpoint", partition),
 		}
 		l.epochs, _ = vfs.ReadFile(disks, path.Join(dir, partition, "leader-epoch-checkpoint")) // it may be missing
+		identity, _ := vfs.ReadFile(disks, path.Join(dir, partition, "partition.metadata"))     // a fault may damage it
+		_, id, _ := strings.Cut(string(identity), "topic_id: ")
+		l.topic, _ = kafka.ParseUUID(strings.TrimSpace(id))
 		for _, e := range entries {
 			base, isSegment := strings.CutSuffix(e.Name(), ".log")
 			if !isSegment {
@@ -208,11 +213,21 @@ func (h *host) destroyLocked(fault func()) {
 	h.loss = time.Now()
 }
 
-// pastOf returns the saved copies of a partition, oldest first, and the present one.
+// pastOf returns the saved copies of a partition, oldest first, and the present one. The caller holds world.mu.
 func (h *host) pastOf(p *partitionState) (past []pastCopy, present diskCopy) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.past[p.String()], readCopy(h.disks, p.String())
+	// An old disk can bring back the directory of a deleted topic, under the name that p has now.
+	ofTopic := func(c diskCopy) diskCopy {
+		return slices.DeleteFunc(slices.Clone(c), func(l diskLog) bool {
+			return l.topic != p.topic.id && h.w.decided.topics[l.topic] != nil
+		})
+	}
+	for _, c := range h.past[p.String()] {
+		c.before, c.after = ofTopic(c.before), ofTopic(c.after)
+		past = append(past, c)
+	}
+	return past, ofTopic(readCopy(h.disks, p.String()))
 }
 
 // copiesDuring returns the copy that the host had at from, and what each fault until to has left of it.
