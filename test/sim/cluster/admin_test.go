@@ -329,6 +329,7 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 type deletion struct {
 	before       int64
 	epochs       epoch.Cache
+	requested    time.Time
 	acknowledged bool
 }
 
@@ -360,7 +361,7 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	// One below the high watermark is often inside a batch.
 	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
-	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one)}
+	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one), requested: time.Now()}
 	a.w.mu.Lock()
 	a.w.deletions[tp] = append(a.w.deletions[tp], d)
 	a.w.mu.Unlock()

@@ -233,7 +233,11 @@ func (w *world) witnessOf(l loss) string {
 				next = past[i+1].before
 			}
 			truncated := !c.byFault && len(next) > 0 && next.lacks(s)
-			if truncated && !c.until.Before(l.since) && c.before.knownCommitted(s) {
+			// A replica that was away has not learned of a deletion, which its new leader applies.
+			deleted := slices.ContainsFunc(w.deletions[topicPartition{l.p.topic.name, l.p.id}], func(d *deletion) bool {
+				return s.offset < d.before && d.requested.Before(c.until)
+			})
+			if truncated && !deleted && !c.until.Before(l.since) && c.before.knownCommitted(s) {
 				return fmt.Sprintf("node %d truncated it below its checkpointed high watermark at %s", h.id,
 					c.until.Sub(w.lines.began))
 			}
