@@ -80,8 +80,10 @@ func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) e
 func (d *Dirs) moveAwayEarlierTopic(ld *logDir, tp kafka.TopicPartition, topicID [16]byte) error {
 	ld.mu.Lock()
 	unopened := ld.unopened[tp]
+	// The directory also has another ID if its partition.metadata is damaged. An empty log would then replace its records.
+	belongsToTopic := ld.topicIDs[tp] == hashTopicID(topicID)
 	ld.mu.Unlock()
-	if !unopened || topicID == ([16]byte{}) {
+	if !unopened || belongsToTopic || topicID == ([16]byte{}) {
 		return nil
 	}
 	dir := filepath.Join(ld.path, tp.String())

@@ -135,6 +135,9 @@ func TestDirectoryWithADamagedTopicIDIsNotSetAside(t *testing.T) {
 	if _, ok := errors.AsType[*CorruptError](b.load(topicID, requiredInD1)); !ok {
 		t.Error("the start did not fail the log, want it to stay offline")
 	}
+	if _, err := b.dirs.Place("/d1").Create(orders, topicID, Config{}, false); err == nil {
+		t.Error("an empty log was created in its place, want it to stay offline")
+	}
 	b.check(vfs.WriteFileAtomic(b.stop().fs, path, formatPartitionMetadata(topicID)))
 	b.check(b.load(topicID, requiredInD1))
 	defer b.stop()
