@@ -523,3 +523,29 @@ func TestDamageThatAnOutageHadHiddenIsLogged(t *testing.T) {
 		c.expectEvent(1, "stele tier repair")
 	})
 }
+
+// The marker of an uploaded transaction is lost, and the producer has since written in its next epoch.
+func TestLeaderIsElectedAlthoughAMissingMarkerHasAnOldProducerEpoch(t *testing.T) {
+	withTiers(t, 2, func(t *testing.T, c *tiers) {
+		c.keepLocal(-1)
+		c.transaction(1, 7)
+		settle(time.Second)
+		c.broker(2).paused.Store(true)
+		settle(time.Second)
+		next := record.Batch(tenRecords(c.base, record.BuilderOptions{
+			Producer: &record.Producer{ID: 7, Epoch: 1}, Transactional: true,
+		}))
+		next.SetBaseOffset(10)
+		next.SetPartitionLeaderEpoch(0)
+		_, err := c.broker(2).partition("t").log().AppendAsFollower(next, 0)
+		c.must(err)
+		c.elect(1)
+		c.endTransaction(1, 7, true)
+		settle(time.Minute)
+		c.expectRemote(0, 10)
+		c.restart(2, nil)
+		c.elect(2)
+		settle(time.Minute)
+		c.write(2, 30)
+	})
+}

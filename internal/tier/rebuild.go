@@ -313,6 +313,11 @@ func (w *worker) completeTransactions(m *Manifest) error {
 			}
 			batch := record.NewEndTxnBatch(marker, w.m.o.Now().UnixMilli())
 			_, err := l.AppendAsLeader(batch, w.role.LeaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator})
+			if errors.Is(err, producer.ErrInvalidProducerEpoch) {
+				// The marker was lost, and the producer has written to this log in a later epoch. The marker of that
+				// transaction ends both. A retry would fail again, and keep the partition unavailable for ever.
+				continue
+			}
 			if err != nil {
 				return err
 			}
