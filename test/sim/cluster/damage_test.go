@@ -226,7 +226,10 @@ func (w *world) flipped(partition string, err error) bool {
 	h := w.hosts[w.fragile-1]
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.ContainsFunc(h.damaged, func(name string) bool { return strings.Contains(name, "/"+partition+"/") })
+	return slices.ContainsFunc(h.damaged, func(name string) bool {
+		wasFutureReplica := strings.Contains(name, "/"+partition+".") && strings.Contains(name, "-future/")
+		return wasFutureReplica || strings.Contains(name, "/"+partition+"/")
+	})
 }
 
 // unidentifiedDirs returns the directories of a partition that lack a valid partition.metadata.

@@ -110,7 +110,7 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 		// Without eligible leader replicas, the operator has chosen that the last ISR member is elected as it is.
 		// In a tiered partition that does not explain a record which the leader could have found in the store.
 		lostAt := w.hosts[e.leader-1].setBackAt(p, s)
-		if w.tiers(p) {
+		if w.tiers(p) && w.remote.reachableFor(e) {
 			lostAt = w.hosts[e.leader-1].destroyedAt(p, s)
 		}
 		lostOwnCopy := slices.Contains(e.inSync, e.leader) && !lostAt.IsZero()

@@ -38,7 +38,11 @@ func (w *world) rot() error {
 func (w *world) sameLogStart(p *partitionState) bool {
 	starts := map[int64]bool{}
 	for _, id := range p.replicas {
-		starts[w.replicaAt(int(id), p.topic.id, p.id).Positions().LogStart] = true
+		one := w.replicaAt(int(id), p.topic.id, p.id)
+		if one == nil {
+			return false
+		}
+		starts[one.Positions().LogStart] = true
 	}
 	return len(starts) == 1
 }
