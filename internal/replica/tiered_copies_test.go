@@ -147,16 +147,21 @@ func TestEqualEpochsWithOtherRecordsAreAConflict(t *testing.T) {
 	})
 }
 
+// appendOtherRecords pauses broker 2, and gives it ten records that the leader does not have.
+func (c *tiers) appendOtherRecords(offset int64, leaderEpoch int32) {
+	c.broker(2).paused.Store(true)
+	other := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
+	other.SetBaseOffset(offset)
+	other.SetPartitionLeaderEpoch(leaderEpoch)
+	_, err := c.broker(2).partition("t").log().AppendAsFollower(other, leaderEpoch)
+	c.must(err)
+}
+
 func TestFollowerKeepsRecordsThatDifferFromTheRemoteOnes(t *testing.T) {
 	withTiers(t, 2, func(t *testing.T, c *tiers) {
 		c.keepLocal(-1)
 		c.write(1, 20)
-		c.broker(2).paused.Store(true)
-		other := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
-		other.SetBaseOffset(20)
-		other.SetPartitionLeaderEpoch(0)
-		_, err := c.broker(2).partition("t").log().AppendAsFollower(other, 0)
-		c.must(err)
+		c.appendOtherRecords(20, 0)
 		c.write(1, 50)
 		c.catchUp(2)
 		c.keepLocal(0)
@@ -175,12 +180,7 @@ func TestRestartedFollowerReplacesTheRecordsOfAnotherHistory(t *testing.T) {
 			withTiers(t, 2, func(t *testing.T, c *tiers) {
 				c.keepLocal(-1)
 				c.write(1, 20)
-				c.broker(2).paused.Store(true)
-				other := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
-				other.SetBaseOffset(20)
-				other.SetPartitionLeaderEpoch(leaderEpoch)
-				_, err := c.broker(2).partition("t").log().AppendAsFollower(other, leaderEpoch)
-				c.must(err)
+				c.appendOtherRecords(20, leaderEpoch)
 				c.write(1, 50)
 				c.restart(2, nil)
 				c.elect(1)
@@ -201,12 +201,7 @@ func TestRestartedFollowerReplacesTheRecordsOfAnotherHistory(t *testing.T) {
 func (c *tiers) leaveUncommittedRecords() {
 	c.keepLocal(-1)
 	c.write(1, 30)
-	c.broker(2).paused.Store(true)
-	uncommitted := record.Batch(tenRecords(c.base+500, record.BuilderOptions{}))
-	uncommitted.SetBaseOffset(30)
-	uncommitted.SetPartitionLeaderEpoch(0)
-	_, err := c.broker(2).partition("t").log().AppendAsFollower(uncommitted, 0)
-	c.must(err)
+	c.appendOtherRecords(30, 0)
 	c.elect(1)
 	c.write(1, 100)
 	c.expectRemote(0, 90)

@@ -329,7 +329,7 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 type deletion struct {
 	before       int64
 	epochs       epoch.Cache
-	requested    time.Time
+	applied      time.Time // when the leader was seen to have applied it, or zero; the request may still have timed out
 	acknowledged bool
 }
 
@@ -361,7 +361,7 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	// One below the high watermark is often inside a batch.
 	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
-	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one), requested: time.Now()}
+	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one)}
 	a.w.mu.Lock()
 	a.w.deletions[tp] = append(a.w.deletions[tp], d)
 	a.w.mu.Unlock()
@@ -370,6 +370,11 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	req.Topics = append(req.Topics, t)
 	resp, err := a.request(ctx, to.leader, 5*time.Second, req)
 	a.stale = true
+	if one.Positions().LogStart >= d.before {
+		a.w.mu.Lock()
+		d.applied = time.Now()
+		a.w.mu.Unlock()
+	}
 	if err != nil {
 		return
 	}

@@ -78,8 +78,6 @@ type loss struct {
 	p      *partitionState
 	record sought
 	since  time.Time
-	// conflict is set if the record is still in the store, but its leader has another history.
-	conflict bool
 }
 
 // judgeLoss returns nil if a record that was committed in a leader epoch may be lost, and otherwise says why not.
@@ -95,7 +93,7 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 	}
 	accept := func(why string, since time.Time) error {
 		w.coverage.hit("records: lost, " + why)
-		w.losses = append(w.losses, loss{p: p, record: s, since: since})
+		w.losses = append(w.losses, loss{p, s, since})
 		return nil
 	}
 	objection := errors.New("every leader since had it when it was elected")
@@ -121,11 +119,6 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 		if why == "" && !destroyed.IsZero() {
 			return accept("no reachable copy was left", e.from)
 		}
-		if why == storeHadIt && w.returnedWithOtherHistory(p, s, e) {
-			w.coverage.hit("records: lost, an old disk has another history")
-			w.losses = append(w.losses, loss{p: p, record: s, since: e.from, conflict: true})
-			return nil
-		}
 		if why == "" {
 			why = "no fault had destroyed a copy"
 		}
@@ -147,31 +140,6 @@ func (w *world) inOtherHistory(p *partitionState, s sought, c diskCopy) bool {
 	})
 }
 
-// returnedWithOtherHistory reports whether a fault has put back a log of the elected leader that has other records than
-// the store, up to the offset of s. A partition can serve only one of the two histories, and no node can tell which is
-// right: the local records may be uncommitted, or they may have been acknowledged after a rollback of the whole cluster.
-// The leader must then keep both and report the conflict, which checkReports enforces.
-func (w *world) returnedWithOtherHistory(p *partitionState, s sought, e election) bool {
-	leader := w.hosts[e.leader-1]
-	if leader.setBackAt(p, s).IsZero() {
-		return false
-	}
-	differs := false
-	slices.Concat(leader.copiesDuring(p, e.from, e.to)...).eachBatch(true, func(b *readBatch) {
-		for _, r := range b.records {
-			other := func(one *storedRecord) bool { return one.from.Before(e.from) && one.id != r.id }
-			otherInStore := slices.ContainsFunc(w.remote.log(p).records[r.offset], other)
-			sameInStore := w.remote.heldAt(p, sought{offset: r.offset, id: r.id}, e.from)
-			if r.offset <= s.offset && otherInStore && !sameInStore {
-				differs = true
-			}
-		}
-	})
-	return differs
-}
-
-const storeHadIt = "the store had it and was reachable"
-
 // availableCopy names a copy of the record that an election could have used, or returns "".
 func (w *world) availableCopy(p *partitionState, s sought, e election) string {
 	for _, id := range e.replicas {
@@ -186,7 +154,7 @@ func (w *world) availableCopy(p *partitionState, s sought, e election) string {
 		}
 	}
 	if w.remote.heldAt(p, s, e.from) && w.remote.reachableFor(e) {
-		return storeHadIt
+		return "the store had it and was reachable"
 	}
 	return ""
 }
@@ -219,9 +187,6 @@ func (w *world) checkReports() error {
 // returns "". A fault may destroy that evidence first, and a deletion may have removed the offset anyway.
 func (w *world) witnessOf(l loss) string {
 	s := l.record
-	if l.conflict && w.remote.heldSince(l.p, s, time.Now()) {
-		return "the store still has it"
-	}
 	if w.remote.removedByTruncation(l.p, s, l.since) {
 		return "it was removed from the remote log"
 	}
@@ -235,7 +200,7 @@ func (w *world) witnessOf(l loss) string {
 			truncated := !c.byFault && len(next) > 0 && next.lacks(s)
 			// A replica that was away has not learned of a deletion, which its new leader applies.
 			deleted := slices.ContainsFunc(w.deletions[topicPartition{l.p.topic.name, l.p.id}], func(d *deletion) bool {
-				return s.offset < d.before && d.requested.Before(c.until)
+				return s.offset < d.before && !d.applied.IsZero() && d.applied.Before(c.until)
 			})
 			if truncated && !deleted && !c.until.Before(l.since) && c.before.knownCommitted(s) {
 				return fmt.Sprintf("node %d truncated it below its checkpointed high watermark at %s", h.id,
