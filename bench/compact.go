@@ -19,7 +19,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 const (

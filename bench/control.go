@@ -11,8 +11,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // member is a combined broker and controller in a trio.

@@ -16,8 +16,8 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/test/pki"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 const (

@@ -20,7 +20,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/test/harness"
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // kafkaJVM are the flags of Kafka's own kafka-server-start.sh.

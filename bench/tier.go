@@ -21,10 +21,10 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/internal/tier/s3"
-	"github.com/stelelog/stele/test/reference"
-	"github.com/stelelog/stele/test/s3server"
+	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/internal/storage/tier/s3"
+	"github.com/stelelog/stele/test/harness/reference"
+	"github.com/stelelog/stele/test/harness/s3server"
 )
 
 const (

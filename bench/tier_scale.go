@@ -16,11 +16,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/bench/probe"
-	"github.com/stelelog/stele/internal/epoch"
-	ids "github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log/producer"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/test/s3server"
+	ids "github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/harness/s3server"
 )
 
 // tierReplica measures a reassignment that adds a replica, for a tiered and an untiered partition of the same size.

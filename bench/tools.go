@@ -13,7 +13,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // toolJVM are the JVM flags of Kafka's own perf tools.

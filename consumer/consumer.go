@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"github.com/stelelog/stele/internal/diagnose"
+	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
 // Consumer reads records from a set of partitions. Only one goroutine at a time may call Poll or Records; all other

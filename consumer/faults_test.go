@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // A batch that passes the CRC check but cannot be decoded is reported at the first unread record, and fetched again.

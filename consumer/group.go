@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/base/backoff"
 )
 
 var balancers = map[Assignor]kgo.GroupBalancer{

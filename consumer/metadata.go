@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/base/backoff"
 )
 
 func sortedKeys[V any](m map[TopicPartition]V) []TopicPartition {

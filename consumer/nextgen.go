@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/base/backoff"
 )
 
 // nextGen implements the KIP-848 group protocol (ConsumerGroupHeartbeat), in which the coordinator computes the

@@ -3,7 +3,7 @@ package consumer
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/base/backoff"
 )
 
 // state is the fetch state of a partition.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // batchesOf builds n batches of 100-byte records with one header each.

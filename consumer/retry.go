@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/base/backoff"
 )
 
 // retry calls attempt, with backoff, until it succeeds or fails with an error that is not transient. Every call of the

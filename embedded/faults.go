@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 func (c *Cluster) broker(id int32) (*member, error) {

@@ -20,7 +20,7 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/test/harness"
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // Conn is a connection with one request in flight at a time. It is not safe for concurrent use.

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/bench/probe"
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // Kinds of jobs.

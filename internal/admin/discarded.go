@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
 // DiscardedRecords is the records that a cluster keeps for log.discarded.retention.ms.

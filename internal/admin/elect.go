@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/candidate"
+	"github.com/stelelog/stele/internal/control/election"
 )
 
 // ElectionResult is the outcome of an election for one partition.

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/quota"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/quota"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Remark is a past incident that the group's current offsets do not show.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // groupsOf returns the groups in which the actor of fetch was a member at that time, each with the time of its latest

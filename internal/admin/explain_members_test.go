@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 var eventEpoch = time.UnixMilli(1_700_000_000_000)

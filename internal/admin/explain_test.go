@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // Each partition state yields its finding and text. The group verdict counts the findings by severity.

@@ -3,8 +3,8 @@ package admin
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // addTier sets the state of a tiered partition, and extends its size to both tiers, as retention.bytes counts it.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/saturate"
 )
 
 // Values of PartitionExplanation.Finding, most severe first. They describe the committed offset, where the partition's

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
 // GroupLag is the lag of a group's committed offsets.

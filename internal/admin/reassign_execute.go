@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/saturate"
 )
 
 // Reassigner executes plans through the reassignment APIs (KIP-455). All progress is read from the cluster, so every

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // PlacementGoal describes the desired replica placement. Its fields can be combined.

@@ -11,7 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // layoutOf returns a layout with one broker per entry of racks, numbered from 1, and one in-sync 1 MB partition of

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
 )
 
 // Plan is the JSON format of kafka-reassign-partitions.sh plus the throttle and the original replicas, which that tool

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // Replication throttle settings (KIP-73). Rates are broker configs; replica lists are topic configs.

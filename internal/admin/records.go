@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // ScannedRecord is a record that ScanRecords has read.

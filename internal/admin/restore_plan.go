@@ -15,9 +15,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 const (

@@ -16,9 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/candidate"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/control/election"
+	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
 // AwaitPartitions waits up to three seconds until each topic has the wanted number of partitions with leaders. The

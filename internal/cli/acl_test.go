@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security/acl"
 	"github.com/stelelog/stele/test/testutil"
 )

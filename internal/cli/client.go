@@ -19,9 +19,9 @@ import (
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/diagnose"
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
 // clientSettings are the settings of a command's clients, from --command-config or a profile.

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // The compatible image has the scripts of the apache/kafka and confluentinc/cp-kafka images, for Testcontainers, health

@@ -18,8 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // toolConnection holds the options with which Kafka's tools reach a cluster.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/test/testutil"
 )
 

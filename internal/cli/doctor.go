@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/doctor"
+	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // doctorProgressInterval is the least time between two progress lines of doctor --wait.

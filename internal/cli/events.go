@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // followInterval is the polling interval of --follow.

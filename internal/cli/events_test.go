@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/testutil"
 )
 

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 func newGroupExplain(e *env) *cobra.Command {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // recordPrinter compiles --format into a function that prints one record.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // Dump and verify read a node's files and decode internal topics. Corruption is reported by file, position and offset,

@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/inspect"
+	"github.com/stelelog/stele/internal/admin/dump"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 func newLog(e *env) *cobra.Command {

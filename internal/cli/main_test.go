@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 	"github.com/stelelog/stele/test/harness"

@@ -3,8 +3,8 @@ package cli
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/migrate"
+	"github.com/stelelog/stele/internal/admin/migrate"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/node"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
 )

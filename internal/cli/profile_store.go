@@ -13,7 +13,7 @@ import (
 	"strings"
 	"unicode/utf16"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // profileStore is a directory with one Kafka client properties file per profile, and a file that names the current one.

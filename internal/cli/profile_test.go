@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // runBare runs a command without --bootstrap-server.

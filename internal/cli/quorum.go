@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorumrecovery"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/rebuild"
-	"github.com/stelelog/stele/internal/vfs"
 )
 
 func newQuorum(e *env) *cobra.Command {

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 func newPartitionReassign(e *env) *cobra.Command {

@@ -24,8 +24,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/diagnose"
-	"github.com/stelelog/stele/internal/inspect"
+	"github.com/stelelog/stele/internal/admin/dump"
+	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
 // Exit statuses that scripts may rely on.

@@ -24,7 +24,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
-	"github.com/stelelog/stele/test/pki"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 // secured is a node with one listener for each way in which a client can be configured wrongly. On the listener OPEN,

@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 )
 

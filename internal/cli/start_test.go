@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // A failed start prints one line, exits with status 1 and leaves no directory behind.

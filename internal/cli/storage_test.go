@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/test/testutil"
 )
 

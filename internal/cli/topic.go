@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 func newTopic(e *env) *cobra.Command {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/test/testutil"
 )
 

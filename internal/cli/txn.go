@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 func newTxn(e *env) *cobra.Command {

@@ -12,9 +12,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // commitTogether queues the commits in order, so that the shard handles them in one turn, and returns their errors.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // BenchmarkLoad is the load of a shard with 1,000,000 offsets, of 10,000 groups.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
 )
 
 func consumerJoin(member string) *kmsg.ConsumerGroupHeartbeatRequest {

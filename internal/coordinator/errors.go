@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // ErrLoading is returned while a shard is being loaded. It must never be reported as a missing group or offset.

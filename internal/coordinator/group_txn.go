@@ -7,9 +7,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // txnV2Offsets is the first TxnOffsetCommit version in which the broker adds the partition to the transaction

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // maxConcurrentLoads limits the shards of a host that load at the same time, because each holds a read buffer.

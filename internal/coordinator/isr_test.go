@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
 )
 
 func joinOf(groupID, member string) *kmsg.JoinGroupRequest {

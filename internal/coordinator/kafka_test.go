@@ -6,8 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 func TestG060_segment_written_by_kafka(t *testing.T) {

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/txn"
 )
 
 // A Marker ends a transaction in partitions that one broker leads.

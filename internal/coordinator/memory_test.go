@@ -5,8 +5,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
 
 // memoryPartition is a partition of an internal topic in memory, whose high

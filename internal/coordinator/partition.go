@@ -1,7 +1,7 @@
 package coordinator
 
 import (
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // Partition is the log under a shard: a partition of an internal topic that this broker leads. Production wraps

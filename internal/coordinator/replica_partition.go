@@ -3,10 +3,10 @@ package coordinator
 import (
 	"errors"
 
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // replicaPartition is a partition of an internal topic on this broker.

@@ -8,13 +8,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // newReplicas returns a replica manager for broker 1 that does not fetch.

@@ -9,10 +9,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // Options configures a Runtime.

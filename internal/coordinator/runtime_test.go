@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

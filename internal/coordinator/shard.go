@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 const (

@@ -5,12 +5,12 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/coordinator/share"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/shard"
-	"github.com/stelelog/stele/internal/share"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // ShareOptions configures Shares.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
 )
 
 // StreamsGroupHeartbeat validates and handles a streams group member's heartbeat (KIP-1071). topology is that of req.

@@ -7,11 +7,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/shard"
-	"github.com/stelelog/stele/internal/txn"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // TransactionOptions configures Transactions.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // BrokerRegistration is the immutable state of a registered broker.

@@ -5,8 +5,8 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/quota"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/quota"
 )
 
 // Image is the immutable cluster metadata at one offset of the metadata log. It is built from persistent maps, so a

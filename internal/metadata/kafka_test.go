@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 const kafkaDir = "../../test/reference/testdata/kafka-4.4.0/datadir"

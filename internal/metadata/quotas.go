@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/quota"
+	"github.com/stelelog/stele/internal/base/quota"
 )
 
 // ClientQuota holds the immutable quotas of one entity.

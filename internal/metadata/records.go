@@ -11,8 +11,8 @@ import (
 	"math"
 	"reflect"
 
-	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
 // Record is one record of the metadata log, a pointer to one of the structs below.

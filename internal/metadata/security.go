@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // ScramKey identifies a SCRAM credential. Mechanism is 1 for SHA-256 and 2 for SHA-512.

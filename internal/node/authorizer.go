@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // aclSources holds the metadata from which a node's authorizer reads the ACLs. A role's entry is nil until that role

@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // denyOne is an authorizer that denies only the configured operation and resource pairs.

@@ -3,9 +3,9 @@ package node
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/clientmetrics"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/server/clientmetrics"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 func (n *Node) receivesClientMetrics() bool {

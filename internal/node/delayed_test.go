@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/testutil"
 )
 

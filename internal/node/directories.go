@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/log/diskspace"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/storage/diskspace"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // metaPropertiesName is the file that holds a directory's cluster, node and directory IDs.

@@ -5,8 +5,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
 )
 
 // The plan uses cleaned paths, like log.Dirs. Otherwise a directory would have no ID, and the controller would reject

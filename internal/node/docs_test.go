@@ -10,13 +10,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/server"
-	"github.com/stelelog/stele/internal/telemetry"
-	"github.com/stelelog/stele/internal/wire"
-	"github.com/stelelog/stele/test/differential"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/server/api"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
+	"github.com/stelelog/stele/test/compat/differential"
 )
 
 var update = flag.Bool("update", false, "regenerate the generated pages of docs/")

@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/test/testutil"
 )
 

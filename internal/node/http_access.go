@@ -7,11 +7,11 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/console"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/admin/console"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // listenHTTPSocket opens the socket of http.listen, with TLS if http.security.protocol is SSL.

@@ -11,9 +11,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/console"
-	"github.com/stelelog/stele/internal/console/payload"
+	"github.com/stelelog/stele/internal/admin/console"
+	"github.com/stelelog/stele/internal/admin/console/payload"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // mountConsole serves the web console at /, unless it is disabled.

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
 )
 
 // This file starts controllers that were formatted with --initial-controllers, or by Kafka's tool for a quorum of several

@@ -4,10 +4,10 @@ import (
 	"math"
 	"slices"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // warnOfTooFewReplicas logs each internal topic that has fewer replicas than configured although the cluster has grown,

@@ -1,8 +1,8 @@
 package node
 
 import (
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/network"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/server/network"
 )
 
 // connectionMemory is the part of the memory limit, in bytes, for which one connection is accepted. An idle connection

@@ -4,7 +4,7 @@ import (
 	"math"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 func TestDefaultBudgetsFollowTheMemoryLimit(t *testing.T) {

@@ -13,13 +13,13 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
-	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/server"
-	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/server/api"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 // Readiness conditions reported by /readyz.

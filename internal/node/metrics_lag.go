@@ -3,7 +3,7 @@ package node
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 var (

@@ -7,11 +7,11 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/internal/vfs"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // Options are the dependencies of a node that are not settings. The zero value runs it on this machine's disks and

@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Files that a broker keeps in its metadata directory for the sake of quorum recovery.

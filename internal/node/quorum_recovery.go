@@ -14,15 +14,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/control/quorumrecovery"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/rebuild"
-	"github.com/stelelog/stele/internal/server"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/server/api"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Stopped is a node that is not running. Its directories are locked until Close.

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/control/quorumrecovery"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/rebuild"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/test/testutil"
 )
 

@@ -6,10 +6,10 @@ import (
 	"net/netip"
 	"sync"
 
+	"github.com/stelelog/stele/internal/base/quota"
+	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/quota"
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/server/network"
 )
 
 // quotaOptions reads client quotas from the node's latest metadata image, so that a change applies to the next request.

@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/test/testutil"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
 )
 
 // checkVoters decides how a controller continues from Kafka's metadata log. The only voter adopts the log. Any other

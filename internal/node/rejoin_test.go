@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
 )
 
 const bothListeners = "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"

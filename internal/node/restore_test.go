@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
 // A record that the controller cannot replay would stop it.

@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Run starts a node and serves until ctx is done, then shuts it down and returns nil. It returns an error if the node

@@ -12,14 +12,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/sasl"
 
-	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security/authn"
-	"github.com/stelelog/stele/internal/telemetry"
-	"github.com/stelelog/stele/internal/vfs"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 const (

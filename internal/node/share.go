@@ -3,15 +3,15 @@ package node
 import (
 	"context"
 
-	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/coordinator/share"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/shard"
-	"github.com/stelelog/stele/internal/share"
-	"github.com/stelelog/stele/internal/sharefetch"
-	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/sharepartition"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 // startShareGroups creates the share coordinator, its inter-broker channel and the manager of share partitions. None of

@@ -6,7 +6,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/test/testutil"
 )
 

@@ -7,14 +7,14 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/telemetry"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/internal/tier/s3"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/internal/storage/tier/s3"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
 // OpenStore returns the store that remote.log.storage.url names. It sends no request.

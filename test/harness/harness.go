@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // Build compiles cmd/stele to path, without cgo like a release. It does nothing if path is up to date.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // ErrStopTimeout means that a process did not exit in time after SIGTERM and was killed.

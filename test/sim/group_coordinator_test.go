@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
 )
 
 // An entry is one record of the simulated log, as bytes, or the marker that ends a transaction.

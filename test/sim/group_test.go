@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
 )
 
 const maxRebalance = 60 * time.Second

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
 )
 
 // assignments checks the group's committed records against these invariants:

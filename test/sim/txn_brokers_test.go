@@ -7,12 +7,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/shard"
-	"github.com/stelelog/stele/internal/txn"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/coordinator/txn"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 const requestTimeout = time.Second

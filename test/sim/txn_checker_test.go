@@ -4,9 +4,9 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/txn"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/coordinator/txn"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // An item is one record of the input.

@@ -3,9 +3,9 @@ package sim
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // A machine is *group.Shard or *txn.Shard.

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/shard"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // errRetry represents any retriable error with an unknown outcome.

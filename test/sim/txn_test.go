@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/txn"
 )
 
 const (

@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/wire"
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // Node is the part of a running node that the helpers need.

@@ -23,7 +23,7 @@ import (
 	saslplain "github.com/twmb/franz-go/pkg/sasl/plain"
 	saslscram "github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // Client holds the credentials for connections to a listener. It is safe for concurrent use.

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/stelelog/stele/test/pki"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 func TestCADirectoryTrustsOnlyFilesWithHashedNames(t *testing.T) {

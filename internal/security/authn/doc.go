@@ -14,7 +14,7 @@ import (
 	"net"
 	"os"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // DialFunc opens a network connection; (*net.Dialer).DialContext is one.

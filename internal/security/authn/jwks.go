@@ -19,8 +19,8 @@ import (
 	"github.com/MicahParks/jwkset"
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 const (

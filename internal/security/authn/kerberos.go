@@ -26,7 +26,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/spnego"
 	"github.com/jcmturner/gokrb5/v8/types"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // kerberos is the server side of GSSAPI (RFC 4752) with Kerberos 5 (RFC 4121). It never contacts the KDC. As in Kafka,

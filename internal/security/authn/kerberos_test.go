@@ -13,7 +13,7 @@ import (
 	"github.com/jcmturner/gokrb5/v8/types"
 	saslplain "github.com/twmb/franz-go/pkg/sasl/plain"
 
-	"github.com/stelelog/stele/test/pki"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 // The default file of Red Hat Enterprise Linux 9 and Fedora has a value that the Kerberos library does not know.

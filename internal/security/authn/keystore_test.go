@@ -9,8 +9,8 @@ import (
 
 	"software.sslmate.com/src/go-pkcs12"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/test/pki"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 func fixture(t testing.TB, name string) string {

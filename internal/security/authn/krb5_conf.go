@@ -11,7 +11,7 @@ import (
 
 	krbconfig "github.com/jcmturner/gokrb5/v8/config"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // krb5Defaults has the encryption types that Java uses by default. The library's own list lacks those of RFC

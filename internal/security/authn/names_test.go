@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 func TestSubjectRules(t *testing.T) {

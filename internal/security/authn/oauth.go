@@ -15,8 +15,8 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/saturate"
 )
 
 // signatureAlgorithms excludes HMAC, which would let a public key serve as the secret.

@@ -18,7 +18,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 )
 

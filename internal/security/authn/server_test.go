@@ -18,9 +18,9 @@ import (
 	saslscram "github.com/twmb/franz-go/pkg/sasl/scram"
 	"go.uber.org/goleak"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/test/pki"
+	"github.com/stelelog/stele/test/harness/pki"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // tlsMaterial holds the ssl.* settings and the stores that they name. It serves both ends of a connection.

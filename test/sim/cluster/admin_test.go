@@ -10,9 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/epoch"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
 // admin continuously reassigns replicas, elects leaders, recreates topics and deletes records.

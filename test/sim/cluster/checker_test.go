@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // checker verifies the invariants on every replica of every partition.

@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	stele "github.com/stelelog/stele/consumer"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/test/testutil"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
 )
 
 // This file tracks what every disk holds, and held at any earlier time. It reads the files itself, and never asks a

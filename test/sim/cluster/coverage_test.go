@@ -8,8 +8,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
 )
 
 // required are the cases that a long run must cover, among them follower response handling (4.2), truncation (4.3), out-of-range offsets

@@ -12,10 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // This file has the faults that change stored data behind a node's back.

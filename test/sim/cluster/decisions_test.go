@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/vfs"
 )
 
 // decisions is the cluster state replayed from the committed metadata log.

@@ -17,11 +17,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	steleadmin "github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/control/quorumrecovery"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/rebuild"
-	"github.com/stelelog/stele/internal/vfs"
 )
 
 // A disaster rewinds, copies or replaces the metadata log, so the checker cannot follow the cluster through it. It

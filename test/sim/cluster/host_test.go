@@ -14,12 +14,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 

@@ -3,7 +3,7 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // This file checks that partitions are linearizable. Offsets give the only candidate order, and the checker verifies

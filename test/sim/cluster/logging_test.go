@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/control/controller"
 )
 
 // lines is the trace: the log lines of all nodes, clients and faults.

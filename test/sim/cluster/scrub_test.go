@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/vfs"
 )
 
 // scrubInterval is log.scrub.interval.ms in scenarios with bit rot.

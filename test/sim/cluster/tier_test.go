@@ -13,11 +13,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/tier"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // remoteTier is a store that fails, hangs, loses responses and applies writes late. Its checks hold after every write

@@ -13,12 +13,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/replica"
-	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 

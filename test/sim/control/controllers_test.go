@@ -12,11 +12,11 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stelelog/stele/internal/controller"
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/vfs"
 )
 
 const (

@@ -3,10 +3,10 @@ package control
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/vfs"
 )
 
 const operator int32 = 300 // node ID of the client that changes voters

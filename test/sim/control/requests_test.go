@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
 )
 
 // A request is a broker or admin request to the active controller, with the checker's record of its execution.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // smallConfig limits segments to a few batches.

@@ -5,10 +5,10 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // part is the model of one partition: its batches and their durability guarantees.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/vfs"
 )
 
 // number reads an integer environment variable.

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 // simulation is a long randomized run of one node, determined by its seed.

@@ -12,11 +12,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/log/producer"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/producer"
 )
 
 const dataDir = "/data"

@@ -1,0 +1,108 @@
+package console
+
+import (
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+func eventsPage(r *request) error {
+	events, gaps, err := admin.NewEventReader(r.client).Next(r.ctx)
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Search, Kind string
+		Warnings     bool
+		Kinds        []ledger.Kind
+		Events       []*ledger.Event
+		Gaps         []string
+		Pager        pager
+	}{Search: r.param("q"), Kind: r.param("kind"), Warnings: r.param("warnings") != "", Kinds: ledger.Kinds(), Gaps: gaps}
+	events = slices.DeleteFunc(events, func(e *ledger.Event) bool {
+		// As in `stele events`, the routine events of internal topics are shown only on request.
+		routine := strings.HasPrefix(e.Topic, "__") && !e.Warning && e.Kind != ledger.Denied
+		return view.Kind != "" && string(e.Kind) != view.Kind || view.Warnings && !e.Warning ||
+			routine && !strings.HasPrefix(view.Search, "__") ||
+			!matches(view.Search, e.Topic, e.Group, e.Message, e.Cause, e.Actor, string(e.Reason))
+	})
+	slices.Reverse(events)
+	view.Events, view.Pager = paginate(r, events)
+	return r.render("events", "Events", view)
+}
+
+func transactionsPage(r *request) error {
+	ctx, cancel := r.limited()
+	defer cancel()
+	transactions := admin.NewTransactions(r.client)
+	listed, missing, err := transactions.List(ctx, kmsg.NewPtrListTransactionsRequest())
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Search       string
+		Transactions []admin.Transaction
+		Pager        pager
+	}{Search: r.param("q")}
+	listed = slices.DeleteFunc(listed, func(t admin.ListedTransaction) bool { return !matches(view.Search, t.ID) })
+	closed := func(t admin.ListedTransaction) int {
+		if t.State == "Ongoing" || strings.HasPrefix(t.State, "Prepare") {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(listed, func(a, b admin.ListedTransaction) int { return closed(a) - closed(b) })
+	listed, view.Pager = paginate(r, listed)
+	view.Transactions = make([]admin.Transaction, len(listed))
+	errs := make([]error, len(listed))
+	var queries sync.WaitGroup
+	for i, t := range listed {
+		queries.Go(func() {
+			if view.Transactions[i], errs[i] = transactions.Describe(ctx, t.ID); errs[i] != nil {
+				view.Transactions[i] = admin.Transaction{
+					ID: t.ID, State: t.State, ProducerID: t.ProducerID, Coordinator: t.Coordinator, ProducerEpoch: -1,
+					AgeMs: -1,
+				}
+			}
+		})
+	}
+	queries.Wait()
+	r.incomplete(append(errs, missing)...)
+	return r.render("transactions", "Transactions", view)
+}
+
+type moveRow struct {
+	admin.MoveStatus
+	Percent int64
+}
+
+func reassignmentsPage(r *request) error {
+	r.live = true
+	ctx, cancel := r.limited()
+	defer cancel()
+	layout, err := admin.NewReassigner(r.client, func(string) {}).Layout(ctx, nil)
+	if err != nil {
+		return err
+	}
+	view := struct {
+		admin.PlanStatus
+		Moves []moveRow
+		Pager pager
+	}{PlanStatus: layout.Status(layout.InProgress())}
+	var visible []admin.MoveStatus
+	visible, view.Pager = paginate(r, view.Partitions)
+	for _, m := range visible {
+		row := moveRow{MoveStatus: m}
+		if total := m.Size * int64(len(m.Added())); total > 0 {
+			row.Percent = 100 * max(0, total-m.ToCopy) / total
+		}
+		view.Moves = append(view.Moves, row)
+	}
+	view.Warnings = head(view.Warnings, 10)
+	return r.render("reassignments", "Reassignments", view)
+}

@@ -1,0 +1,105 @@
+package console
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// partitionFacts is everything that the timeline shows. Unknown offsets are -1.
+type partitionFacts struct {
+	admin.PartitionState
+	Epochs                  []admin.LeaderEpoch // oldest first
+	Events                  []*ledger.Event     // oldest first
+	LogStart, HighWatermark int64
+	ReplicaEnds             []int64 // in the order of Replicas
+	Commits                 []admin.GroupCommit
+	Tier                    *wire.TierPartition // nil unless the partition is tiered
+}
+
+func partitionPage(r *request) error {
+	const maxEpochs, maxEvents = 100, 30
+	r.live = true
+	t, err := r.topic("partitions")
+	if err != nil {
+		return err
+	}
+	p, err := t.partition(r.PathValue("p"))
+	if err != nil {
+		return err
+	}
+	facts, err := r.partitionFacts(t, p)
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Topic topicHeader
+		partitionFacts
+		Timeline       *timeline
+		ELR            []int32
+		RecentEpochs   []admin.LeaderEpoch
+		RecentEvents   []*ledger.Event
+		Waiting        *ledger.Event // why the partition has no leader
+		Previous, Next int32         // neighbouring partitions, or -1
+	}{
+		Topic: t, partitionFacts: facts, Timeline: drawTimeline(facts), Previous: p.Partition - 1, Next: -1,
+		RecentEpochs: newestFirst(facts.Epochs, maxEpochs), RecentEvents: newestFirst(facts.Events, maxEvents),
+	}
+	if int(p.Partition)+1 < len(t.Partitions) {
+		view.Next = p.Partition + 1
+	}
+	if at := slices.IndexFunc(view.RecentEvents, func(e *ledger.Event) bool { return e.Kind == ledger.Recovery }); at >= 0 {
+		view.Waiting = view.RecentEvents[at]
+	}
+	eligible, err := admin.EligibleLeaders(r.ctx, r.client, t.Name, p.Partition, 1)
+	r.incomplete(err)
+	view.ELR = eligible[p.Partition]
+	return r.render("partition", fmt.Sprint(t.Name, "-", p.Partition), view)
+}
+
+func newestFirst[T any](all []T, n int) []T {
+	newest := slices.Clone(all[max(0, len(all)-n):])
+	slices.Reverse(newest)
+	return newest
+}
+
+func (r *request) partitionFacts(t topicHeader, p admin.PartitionState) (partitionFacts, error) {
+	f := partitionFacts{PartitionState: p}
+	second, release, err := r.lease()
+	if err != nil {
+		return f, err
+	}
+	defer release()
+	var queries sync.WaitGroup
+	var history *admin.PartitionHistory
+	ctx, cancel := r.limited()
+	defer cancel()
+	queries.Go(func() { history, err = admin.DescribeHistory(ctx, second, p.TopicPartition) })
+	groups, missing, unlisted := admin.ListGroups(ctx, r.client, nil)
+	commits, unread := admin.CommitsIn(r.ctx, r.client, groups, []admin.TopicState{t.TopicState})
+	r.incomplete(unlisted, missing, unread)
+	f.Commits = slices.DeleteFunc(commits, func(c admin.GroupCommit) bool { return c.Partition != p.Partition })
+	queries.Wait()
+	if r.incomplete(err); err == nil {
+		f.Epochs, f.Events = history.Epochs, history.Events
+		r.incomplete(history.Missing...)
+	}
+	// The ends are read last, so that no commit appears to be beyond them.
+	queries.Go(func() {
+		status, _ := admin.DescribeTier(r.ctx, second, p.Topic) // an unresponsive leader is reported below
+		for _, tiered := range status.Partitions {
+			if tiered.Partition == p.Partition {
+				f.Tier = &tiered
+			}
+		}
+	})
+	queries.Go(func() { f.ReplicaEnds = admin.ReplicaEnds(r.ctx, r.client, p) })
+	l := r.ranges([]admin.PartitionState{p}, false)
+	queries.Wait()
+	f.LogStart, f.HighWatermark = l.starts.Of(p.TopicPartition), l.ends.Of(p.TopicPartition)
+	return f, nil
+}

@@ -1,0 +1,139 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/security"
+)
+
+func usersPage(r *request) error {
+	described, err := r.adm().DescribeUserSCRAMs(r.ctx)
+	if err != nil {
+		return admin.WrapError("list users", err)
+	}
+	view := struct {
+		Search string
+		Users  []kadm.DescribedUserSCRAM
+		Pager  pager
+	}{Search: r.param("q")}
+	view.Users, view.Pager = paginate(r, slices.DeleteFunc(described.Sorted(),
+		func(u kadm.DescribedUserSCRAM) bool { return !matches(view.Search, u.User) }))
+	return r.render("users", "Users", view)
+}
+
+type aclRow struct{ Permission, Principal, Host, Operation, Type, Name, Pattern string }
+
+var resourceTypes = []security.ResourceType{
+	security.Topic, security.Group, security.Cluster, security.TransactionalID, security.DelegationToken, security.User,
+}
+
+func aclsPage(r *request) error {
+	view := struct {
+		Query       url.Values
+		Disabled    bool
+		Types       []security.ResourceType
+		ACLs        []aclRow
+		Pager       pager
+		Explanation admin.AccessExplanation
+	}{Query: r.URL.Query(), Types: resourceTypes}
+	entries, err := admin.ListACLs(r.ctx, r.client, admin.AllACLs)
+	if view.Disabled = admin.IsSecurityDisabled(err); err != nil && !view.Disabled {
+		return err
+	}
+	search := r.param("q")
+	for _, e := range entries {
+		if f := admin.ExactACL(e); matches(search, e.Principal, e.ResourceName) {
+			view.ACLs = append(view.ACLs, aclRow{
+				f.PermissionType.String(), e.Principal, e.Host, security.Operation(e.Operation).String(),
+				security.ResourceType(e.ResourceType).String(), e.ResourceName, f.ResourcePatternType.String(),
+			})
+		}
+	}
+	view.ACLs, view.Pager = paginate(r, view.ACLs)
+	if r.param("principal") != "" && !view.Disabled {
+		query, err := r.accessQuery()
+		if err == nil {
+			view.Explanation, err = admin.ExplainAccess(r.ctx, r.client, query)
+		}
+		if err != nil {
+			e := classify(err)
+			r.status, r.failure = e.status, e.text
+		}
+	}
+	return r.render("acls", "ACLs", view)
+}
+
+// accessQuery reads the explain form, which asks for all operations on one resource.
+func (r *request) accessQuery() (q admin.AccessQuery, err error) {
+	principal := strings.TrimSpace(r.param("principal"))
+	if !strings.Contains(principal, ":") {
+		principal = "User:" + principal
+	}
+	q.Principal = security.ParsePrincipal(principal)
+	if q.Host, err = netip.ParseAddr(r.param("host")); err != nil && r.param("host") != "" {
+		return q, invalid("the host must be an IP address")
+	}
+	at := slices.IndexFunc(resourceTypes, func(t security.ResourceType) bool { return t.String() == r.param("type") })
+	resource := security.Resource{Type: resourceTypes[max(0, at)], Name: r.param("name")}
+	if resource.Type == security.Cluster {
+		resource = security.TheCluster
+	}
+	if resource.Name == "" {
+		return q, invalid("enter the name of the resource")
+	}
+	for _, op := range resource.Type.Operations() {
+		if wanted := r.param("operation"); wanted == "" || strings.EqualFold(wanted, op.String()) {
+			q.Accesses = append(q.Accesses, admin.Access{Operation: op, Resource: resource})
+		}
+	}
+	if len(q.Accesses) == 0 {
+		return q, invalid("the operations on this resource are %v", resource.Type.Operations())
+	}
+	return q, nil
+}
+
+type quotaRow struct{ Entity, Key, Value string }
+
+func quotasPage(r *request) error {
+	described, err := r.adm().DescribeClientQuotas(r.ctx, false, nil)
+	if err != nil {
+		return admin.WrapError("list quotas", err)
+	}
+	view := struct {
+		Search string
+		Quotas []quotaRow
+		Pager  pager
+	}{Search: r.param("q")}
+	for _, quota := range described {
+		entity := admin.EntityText(quota.Entity)
+		for _, v := range quota.Values {
+			row := quotaRow{entity, v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64)}
+			switch {
+			case strings.HasSuffix(v.Key, "_byte_rate") && v.Value < 1e18:
+				row.Value = fmt.Sprint(display.Bytes(int64(v.Value)), "/s")
+			case strings.HasSuffix(v.Key, "_percentage"):
+				row.Value += "%"
+			default:
+				row.Value += "/s"
+			}
+			if matches(view.Search, entity, v.Key) {
+				view.Quotas = append(view.Quotas, row)
+			}
+		}
+	}
+	slices.SortFunc(view.Quotas, func(a, b quotaRow) int {
+		return cmp.Or(strings.Compare(a.Entity, b.Entity), strings.Compare(a.Key, b.Key))
+	})
+	view.Quotas, view.Pager = paginate(r, view.Quotas)
+	return r.render("quotas", "Quotas", view)
+}

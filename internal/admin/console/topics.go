@@ -1,0 +1,434 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
+)
+
+// logRanges holds the offsets and sizes of the partitions on a page.
+type logRanges struct{ starts, ends, sizes admin.PartitionNumbers }
+
+func (r *request) ranges(partitions []admin.PartitionState, withSizes bool) (l logRanges) {
+	var queries sync.WaitGroup
+	var ofStarts, ofEnds error
+	queries.Go(func() { l.starts, ofStarts = admin.OffsetsAt(r.ctx, r.client, partitions, admin.AtLogStart) })
+	queries.Go(func() { l.ends, ofEnds = admin.OffsetsAt(r.ctx, r.client, partitions, admin.AtHighWatermark) })
+	if withSizes {
+		queries.Go(func() { l.sizes = admin.LeaderSizes(r.ctx, r.client, partitions) })
+	}
+	queries.Wait()
+	r.incomplete(cmp.Or(ofEnds, ofStarts))
+	return l
+}
+
+// records returns the number of offsets in a partition, or -1 if it is unknown.
+func (l logRanges) records(p admin.PartitionState) int64 {
+	start, end := l.starts.Of(p.TopicPartition), l.ends.Of(p.TopicPartition)
+	if start < 0 || end < 0 {
+		return -1
+	}
+	return max(0, end-start)
+}
+
+// addKnown returns a + b, or -1 if either is unknown.
+func addKnown(a, b int64) int64 {
+	if a < 0 || b < 0 {
+		return -1
+	}
+	return a + b
+}
+
+// topicSummary is a topic with the sums of its partitions.
+type topicSummary struct {
+	admin.TopicState
+	Replicas, Leaderless, UnderReplicated int
+	Records, Size                         int64
+}
+
+func summarize(t admin.TopicState) topicSummary {
+	s := topicSummary{TopicState: t}
+	for _, p := range t.Partitions {
+		s.Replicas = max(s.Replicas, len(p.Replicas))
+		if p.Leader < 0 {
+			s.Leaderless++
+		} else if len(p.ISR) < len(p.Replicas) {
+			s.UnderReplicated++
+		}
+	}
+	return s
+}
+
+func (s *topicSummary) add(l logRanges) {
+	for _, p := range s.Partitions {
+		s.Records, s.Size = addKnown(s.Records, l.records(p)), addKnown(s.Size, l.sizes.Of(p.TopicPartition))
+	}
+}
+
+func topicsPage(r *request) error {
+	all, err := admin.ListTopicStates(r.ctx, r.client)
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Search, Show string
+		Topics       []topicSummary
+		Pager        pager
+	}{Search: r.param("q"), Show: r.param("show")}
+	for _, t := range all {
+		s := summarize(t)
+		shown := map[string]bool{
+			"": !t.Internal, "all": true, "unhealthy": s.Leaderless+s.UnderReplicated > 0,
+		}[view.Show]
+		if shown && matches(view.Search, t.Name) {
+			view.Topics = append(view.Topics, s)
+		}
+	}
+	view.Topics, view.Pager = paginate(r, view.Topics)
+	var partitions []admin.PartitionState
+	for _, t := range view.Topics {
+		partitions = append(partitions, t.Partitions...)
+	}
+	l := r.ranges(partitions, true)
+	for i := range view.Topics {
+		view.Topics[i].add(l)
+	}
+	return r.render("topics", "Topics", view)
+}
+
+// topicHeader is the part of the view that all tabs of a topic share.
+type topicHeader struct {
+	topicSummary
+	Tab string
+}
+
+// topic returns the topic that the URL names.
+func (r *request) topic(tab string) (topicHeader, error) {
+	topics, err := admin.ListTopicStates(r.ctx, r.client, r.PathValue("topic"))
+	if err != nil {
+		return topicHeader{}, err
+	}
+	if len(topics) != 1 || len(topics[0].Partitions) == 0 {
+		return topicHeader{}, notFound("there is no topic %s", r.PathValue("topic"))
+	}
+	return topicHeader{summarize(topics[0]), tab}, nil
+}
+
+// partition returns the partition of a topic that text names.
+func (t topicHeader) partition(text string) (admin.PartitionState, error) {
+	id, err := strconv.Atoi(text)
+	if err != nil || id < 0 || id >= len(t.Partitions) {
+		return admin.PartitionState{}, notFound("topic %s has partitions 0 to %d", t.Name, len(t.Partitions)-1)
+	}
+	return t.Partitions[id], nil
+}
+
+type partitionRow struct {
+	admin.PartitionState
+	ELR                       []int32
+	Start, End, Records, Size int64
+}
+
+func topicPage(r *request) error {
+	t, err := r.topic("partitions")
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Topic topicHeader
+		Rows  []partitionRow
+		Pager pager
+	}{Topic: t}
+	var visible []admin.PartitionState
+	visible, view.Pager = paginate(r, t.Partitions)
+	eligible, err := admin.EligibleLeaders(r.ctx, r.client, t.Name, visible[0].Partition, int32(len(visible)))
+	r.incomplete(err)
+	l := r.ranges(t.Partitions, true)
+	view.Topic.add(l)
+	for _, p := range visible {
+		at := p.TopicPartition
+		view.Rows = append(view.Rows,
+			partitionRow{p, eligible[p.Partition], l.starts.Of(at), l.ends.Of(at), l.records(p), l.sizes.Of(at)})
+	}
+	r.live = true
+	return r.render("topic", t.Name, view)
+}
+
+// writeRates responds with the data of a throughput chart, for one topic or all that are not internal.
+func writeRates(r *request) error {
+	window, err := time.ParseDuration(r.param("window"))
+	if err != nil || window < time.Minute || window > 24*time.Hour {
+		return invalid("window must be a duration from 1m to 24h")
+	}
+	names := r.URL.Query()["topic"]
+	topics, err := admin.ListTopicStates(r.ctx, r.client, names...)
+	if err != nil {
+		return err
+	}
+	var partitions []admin.PartitionState
+	for _, t := range topics {
+		if !t.Internal || len(names) > 0 {
+			partitions = append(partitions, t.Partitions...)
+		}
+	}
+	points, missing := admin.WriteRates(r.ctx, r.client, partitions, time.Now(), window)
+	data := chartData{Points: [][]float64{}, Incomplete: missing != nil}
+	for _, p := range points {
+		data.Points = append(data.Points, []float64{float64(p.Time.Unix()), p.PerSecond})
+	}
+	return r.json(data)
+}
+
+// chartData has points of the form [Unix seconds, value of each series].
+type chartData struct {
+	Points     [][]float64 `json:"points"`
+	Incomplete bool        `json:"incomplete"`
+}
+
+func consumersPage(r *request) error {
+	t, err := r.topic("consumers")
+	if err != nil {
+		return err
+	}
+	lags, missing, err := admin.GroupLags(r.ctx, r.client)
+	r.incomplete(missing, err)
+	var rows []groupRow
+	for _, lag := range lags {
+		row := groupRow{ListedGroup: admin.ListedGroup{Group: lag.Group, State: lag.State}}
+		if row.add(lag, t.Name); row.Partitions > 0 {
+			rows = append(rows, row)
+		}
+	}
+	slices.SortStableFunc(rows, func(a, b groupRow) int { return cmp.Compare(b.Lag, a.Lag) })
+	view := struct {
+		Topic  topicHeader
+		Groups []groupRow
+		Pager  pager
+	}{Topic: t}
+	view.Groups, view.Pager = paginate(r, rows)
+	return r.render("consumers", t.Name, view)
+}
+
+type configRow struct {
+	Name, Value, Source, Doc string
+	Overridden               bool
+}
+
+func configPage(r *request) error {
+	t, err := r.topic("config")
+	if err != nil {
+		return err
+	}
+	entries, err := admin.DescribeConfigs(r.ctx, r.client, admin.ConfigTarget{Topic: t.Name})
+	r.incomplete(err)
+	var overridden, inherited []configRow
+	for _, e := range entries {
+		row := configRow{Name: e.Key, Value: e.MaybeValue(), Source: "broker"}
+		if def, ok := config.TopicDef(e.Key); ok {
+			row.Doc = def.Doc
+		}
+		switch e.Source {
+		case kmsg.ConfigSourceDynamicTopicConfig:
+			row.Source, row.Overridden = "topic", true
+			overridden = append(overridden, row)
+			continue
+		case kmsg.ConfigSourceDefaultConfig:
+			row.Source = "default"
+		}
+		inherited = append(inherited, row)
+	}
+	return r.render("config", t.Name, struct {
+		Topic   topicHeader
+		Configs []configRow
+	}{t, append(overridden, inherited...)})
+}
+
+func alterConfig(r *request) error {
+	topic, name, value := r.PathValue("topic"), r.field("name"), r.field("value")
+	change, effect := kadm.AlterConfig{Op: kadm.SetConfig, Name: name, Value: &value}, "to "+value
+	if r.PostForm.Has("reset") {
+		change, effect = kadm.AlterConfig{Op: kadm.DeleteConfig, Name: name}, "to the broker's default"
+	}
+	target, changes := admin.ConfigTarget{Topic: topic}, []kadm.AlterConfig{change}
+	if err := admin.AlterConfigs(r.ctx, r.client, target, changes, true); err != nil {
+		return r.again(configPage, err)
+	}
+	if strings.Contains(name, "retention") || strings.Contains(name, "compaction.lag") ||
+		strings.HasPrefix(name, "remote.") || name == "cleanup.policy" || name == "unclean.leader.election.enable" {
+		if ok, err := r.confirmed(confirmation{
+			Title: "Change " + name + "?", Button: "Change setting", Cancel: topicURL(topic) + "/config",
+			Text: fmt.Sprintf("This sets `%s` of topic `%s` %s. The change can delete records, and changing it back "+
+				"does not restore them.", name, topic, effect),
+		}); !ok {
+			return err
+		}
+	}
+	if err := admin.AlterConfigs(r.ctx, r.client, target, changes, false); err != nil {
+		return r.again(configPage, err)
+	}
+	return r.redirect(topicURL(topic) + "/config?done=configured")
+}
+
+func createTopicPage(r *request) error { return r.render("create-topic", "Create topic", r.PostForm) }
+
+// count returns a positive number of the form, or -1 if the field is empty.
+func (r *request) count(name string, bits int) (int64, error) {
+	if r.field(name) == "" {
+		return -1, nil
+	}
+	n, err := strconv.ParseInt(r.field(name), 10, bits)
+	if err != nil || n < 1 {
+		return 0, invalid("%s must be a positive number", name)
+	}
+	return n, nil
+}
+
+func createTopic(r *request) error {
+	name := r.field("name")
+	partitions, ofPartitions := r.count("partitions", 32)
+	replicas, ofReplicas := r.count("replicas", 16)
+	if err := cmp.Or(ofPartitions, ofReplicas); err != nil {
+		return r.again(createTopicPage, err)
+	}
+	configs := map[string]*string{}
+	for _, p := range config.ParseProperties(r.field("configs")) {
+		configs[p.Key] = &p.Value
+	}
+	created, err := r.adm().CreateTopic(r.ctx, int32(partitions), int16(replicas), configs, name)
+	if err != nil {
+		return r.again(createTopicPage, admin.WrapError("create topic "+name, err, created.ErrMessage))
+	}
+	r.awaitPartitions(name, max(1, int(created.NumPartitions)))
+	return r.redirect(topicURL(name) + "?done=created")
+}
+
+// awaitPartitions waits briefly until this node lists count partitions of a topic, or no topic if count is 0. The
+// controller responds before the brokers have applied a change.
+func (r *request) awaitPartitions(name string, count int) {
+	for range 200 {
+		topics, err := admin.ListTopicStates(r.ctx, r.client, name)
+		if admin.IsDenied(err) || count == 0 && err != nil {
+			return
+		}
+		if count > 0 && len(topics) == 1 && len(topics[0].Partitions) >= count {
+			admin.AwaitPartitions(r.ctx, r.adm(), map[string]int{name: count})
+			return
+		}
+		select {
+		case <-r.ctx.Done():
+			return
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+func addPartitions(r *request) error {
+	name := r.PathValue("topic")
+	total, err := r.count("partitions", 32)
+	if err != nil || total < 0 {
+		return r.again(configPage, invalid("partitions must be a positive number"))
+	}
+	if ok, err := r.confirmed(confirmation{
+		Title: "Add partitions?", Button: "Add partitions", Cancel: topicURL(name) + "/config",
+		Text: fmt.Sprintf("Topic `%s` will have %d partitions. Keys will map to other partitions, so records with "+
+			"the same key can be consumed out of order. Partitions cannot be removed.", name, total),
+	}); !ok {
+		return err
+	}
+	results, err := r.adm().UpdatePartitions(r.ctx, int(total), name)
+	if err := cmp.Or(err, results[name].Err); err != nil {
+		return r.again(configPage, admin.WrapError("add partitions to "+name, err, results[name].ErrMessage))
+	}
+	r.awaitPartitions(name, int(total))
+	return r.redirect(topicURL(name) + "?done=grown")
+}
+
+func deleteTopic(r *request) error {
+	t, err := r.topic("config")
+	if err != nil {
+		return err
+	}
+	name := t.Name
+	if id := r.field("id"); id != "" && id != t.ID.String() {
+		return invalid("topic %s was created again since you were asked; nothing was changed", name)
+	}
+	r.PostForm.Set("id", t.ID.String())
+	if ok, err := r.confirmed(confirmation{
+		Title: "Delete topic?", Button: "Delete topic", Cancel: topicURL(name) + "/config", Name: name,
+		Text: fmt.Sprintf("This deletes all records of `%s` and the offsets that groups have committed in it. It "+
+			"cannot be undone.", name),
+	}); !ok {
+		return err
+	}
+	if deleted, err := r.adm().DeleteTopic(r.ctx, name); err != nil {
+		return admin.WrapError("delete topic "+name, err, deleted.ErrMessage)
+	}
+	r.awaitPartitions(name, 0)
+	return r.redirect("/topics?done=topic-deleted")
+}
+
+// electLeaders runs a preferred election in all partitions, a topic or a partition, or an unclean one in a partition.
+func electLeaders(r *request) error {
+	var selected map[string][]int32
+	scope, back, unclean := "all partitions", "/", r.PostForm.Has("unclean")
+	if name := r.field("topic"); name != "" {
+		r.SetPathValue("topic", name)
+		t, err := r.topic("")
+		if err != nil {
+			return err
+		}
+		partitions := t.Partitions
+		scope, back = name, topicURL(name)
+		if r.PostForm.Has("partition") {
+			p, err := t.partition(r.field("partition"))
+			if err != nil {
+				return err
+			}
+			partitions = []admin.PartitionState{p}
+			scope, back = fmt.Sprint(name, "-", p.Partition), partitionURL(name, p.Partition)
+		}
+		selected = map[string][]int32{}
+		for _, p := range partitions {
+			selected[name] = append(selected[name], p.Partition)
+		}
+	}
+	question := confirmation{
+		Title: "Elect preferred leaders?", Button: "Elect leaders", Cancel: back,
+		Text: "This moves the leadership of " + scope + " to the first replica, where that replica is in sync. " +
+			"Clients reconnect, and no records are lost.",
+	}
+	if unclean {
+		if selected == nil || !r.PostForm.Has("partition") {
+			return invalid("an unclean election needs a topic and a partition")
+		}
+		question.Title, question.Button, question.Name = "Elect an unclean leader?", "Elect and lose records", scope
+		question.Text = "This makes a replica that is not in sync the leader of `" + scope + "`. Acknowledged records " +
+			"that it lacks are lost permanently. If a broker with all records can be started, do that instead."
+	}
+	if ok, err := r.confirmed(question); !ok {
+		return err
+	}
+	ctx, cancel := r.limited()
+	defer cancel()
+	results, err := admin.ElectLeaders(ctx, r.client, selected, unclean)
+	if results == nil || admin.IsDenied(err) {
+		return err
+	}
+	results = slices.DeleteFunc(results, func(e admin.ElectionResult) bool { return e.Outcome == "not needed" })
+	const maxShown = 500
+	return r.render("elected", "Election", struct {
+		Results []admin.ElectionResult
+		Total   int
+		Back    string
+	}{results[:min(len(results), maxShown)], len(results), back})
+}

@@ -1,0 +1,294 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/wire"
+)
+
+// snapshot is the input of the rules. Data that could not be collected is absent, and has an entry in unchecked.
+type snapshot struct {
+	options   Options
+	now       time.Time
+	clusterID string
+	brokers   []admin.Probe
+	// running has the brokers that failed their probe, but were then seen to work.
+	running    map[int32]bool
+	partitions []partition // sorted
+	configs    map[string]map[string]string
+
+	quorum    *kmsg.DescribeQuorumResponseTopicPartition
+	quorumErr error                                      // nil if the request was denied
+	earlier   *kmsg.DescribeQuorumResponseTopicPartition // of a previous pass in the same epoch; may be nil
+	adding    map[kafka.TopicPartition][]int32           // replicas that reassignments are adding
+
+	dirs    map[int32][]admin.LogDir
+	tier    map[int32]wire.TierStatus
+	hanging []admin.OpenTransaction
+	groups  []admin.GroupLag
+	// expiringBelow has, for partitions where a lag in time is not exact, the first offset that retention.ms spares.
+	expiringBelow map[kafka.TopicPartition]int64
+
+	unchecked []Unchecked
+}
+
+type partition struct {
+	id                     Partition
+	leader                 int32
+	replicas, isr, offline []int32
+}
+
+// setting returns a numeric topic setting, or -1 if it is unknown.
+func (s *snapshot) setting(topic, name string) int64 {
+	value, err := strconv.ParseInt(s.configs[topic][name], 10, 64)
+	if err != nil {
+		return -1
+	}
+	return value
+}
+
+// collector fills a snapshot. Concurrent queries write separate fields.
+type collector struct {
+	*snapshot
+	client *kgo.Client
+	direct *admin.Direct
+	mu     sync.Mutex // guards unchecked
+}
+
+func collect(ctx context.Context, client *kgo.Client, o Options) (*snapshot, error) {
+	o.Timeout = cmp.Or(o.Timeout, DefaultTimeout)
+	ctx, cancel := context.WithTimeout(ctx, o.Timeout)
+	defer cancel()
+	d, err := admin.Connect(ctx, client, o.Timeout/5)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, fmt.Errorf("no bootstrap server responded within %v; name several brokers, or allow more time",
+			o.Timeout)
+	} else if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	c := &collector{client: client, direct: d, snapshot: &snapshot{options: o, now: time.Now(), clusterID: d.ClusterID}}
+	c.readPartitions()
+
+	var all sync.WaitGroup
+	probed := make(chan struct{})
+	all.Go(func() { c.readQuorum(ctx, probed) })
+	probing, stop := context.WithTimeout(ctx, o.Timeout/2)
+	defer stop()
+	c.brokers = d.Probe(probing)
+	close(probed)
+	c.noteLimits()
+	if !o.gate() || o.CanStop != nil {
+		all.Go(func() { c.readDisks(ctx) })
+	}
+	if !o.gate() {
+		all.Go(func() { c.readTransactions(ctx) })
+		c.groups, err = d.GroupLags(ctx)
+		c.skip("consumer groups", err)
+	}
+	c.readConfigs(ctx)
+	c.readExpiry(ctx)
+	all.Wait()
+	slices.SortFunc(c.unchecked, func(a, b Unchecked) int { return cmp.Compare(a.Subject, b.Subject) })
+	return c.snapshot, nil
+}
+
+// skip records that subject was not checked completely, unless err is nil.
+func (c *collector) skip(subject string, err error) {
+	if err != nil {
+		reason := strings.NewReplacer("\n", "; ", context.DeadlineExceeded.Error(), "no response in time")
+		c.note(Unchecked{Subject: subject, Reason: reason.Replace(err.Error())})
+	}
+}
+
+func (c *collector) note(u Unchecked) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.unchecked = append(c.unchecked, u)
+}
+
+func (c *collector) readPartitions() {
+	for _, t := range c.direct.Topics {
+		first := len(c.partitions)
+		for _, p := range t.Partitions {
+			c.partitions = append(c.partitions,
+				partition{Partition{*t.Topic, p.Partition}, p.Leader, p.Replicas, p.ISR, p.OfflineReplicas})
+		}
+		slices.SortFunc(c.partitions[first:], func(a, b partition) int {
+			return cmp.Compare(a.id.Partition, b.id.Partition)
+		})
+	}
+}
+
+// noteLimits records what the brokers do not reveal to this client.
+func (c *collector) noteLimits() {
+	switch status := c.direct.Bootstrap; {
+	case status == nil && !c.options.gate():
+		c.note(Unchecked{
+			"certificates, disk forecasts, damaged segments and uploads", "only Stele's brokers report them", true,
+		})
+	case status == nil:
+	case status.Denied:
+		c.skip("certificates, transactions, and topics and groups that you may not describe",
+			errors.New("this needs DESCRIBE on the cluster"))
+	case status.HiddenTopics > 0:
+		c.skip(display.Plural(status.HiddenTopics, "topic"), errors.New("this needs DESCRIBE on every topic"))
+	}
+}
+
+// fetchInterval is the time within which a running broker fetches metadata again, with a margin.
+const fetchInterval = 800 * time.Millisecond
+
+// readQuorum makes the requests that go to the controller. probed is closed when c.brokers is set.
+func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
+	c.quorum, c.quorumErr = c.direct.Quorum(ctx)
+	again := time.After(fetchInterval)
+	if admin.IsDenied(c.quorumErr) {
+		c.skip("the quorum", c.quorumErr)
+		c.quorumErr = nil
+	}
+	shrunk := func(p partition) bool { return len(p.isr) < len(p.replicas) }
+	if c.quorum != nil && slices.ContainsFunc(c.partitions, shrunk) {
+		var err error
+		c.adding, err = c.direct.Reassigning(ctx)
+		c.skip("reassignments", err)
+	}
+	<-probed
+	// A broker that keeps fetching metadata is running, so a failed probe is the fault of its address.
+	c.running = map[int32]bool{}
+	if own := c.direct.Bootstrap; own != nil {
+		c.running[own.Node] = true
+	}
+	if c.quorum == nil || !slices.ContainsFunc(c.brokers, func(b admin.Probe) bool {
+		return b.Err != nil && !b.Fenced && !c.running[b.Broker.Broker]
+	}) {
+		return
+	}
+	select {
+	case <-again:
+	case <-ctx.Done():
+		return
+	}
+	if later, err := c.direct.Quorum(ctx); err == nil {
+		for _, b := range c.brokers {
+			id := b.Broker.Broker
+			c.running[id] = c.running[id] || lastFetch(later, id) > lastFetch(c.quorum, id)
+		}
+	}
+}
+
+// lastFetch returns when a node last fetched from the quorum's leader, in Unix ms on the leader's clock, or -1.
+func lastFetch(q *kmsg.DescribeQuorumResponseTopicPartition, node int32) int64 {
+	last := int64(-1)
+	for _, r := range slices.Concat(q.CurrentVoters, q.Observers) {
+		if r.ReplicaID == node {
+			last = max(last, r.LastFetchTimestamp)
+		}
+	}
+	return last
+}
+
+func (c *collector) readDisks(ctx context.Context) {
+	var err error
+	c.dirs, err = c.direct.LogDirs(ctx)
+	c.skip("disks", err)
+	if c.direct.Bootstrap != nil && !c.options.gate() {
+		c.tier, err = c.direct.Tier(ctx)
+		c.skip("uploads", err)
+	}
+}
+
+// readTransactions finds hanging transactions. Stele's brokers name the candidates; with Apache Kafka it lists the
+// producers of all partitions.
+func (c *collector) readTransactions(ctx context.Context) {
+	atLeast, topics := admin.DefaultMaxTransactionTimeout, map[string]bool{}
+	if c.direct.Bootstrap != nil {
+		for _, b := range c.brokers {
+			if b.Status != nil {
+				for _, tp := range b.Status.OldTransactions {
+					topics[tp.Topic] = true
+				}
+			}
+		}
+		if atLeast = 0; len(topics) == 0 {
+			return
+		}
+	}
+	type identity struct {
+		Partition
+		start int64
+	}
+	// A transaction that completes during a listing looks untracked in it, but is absent from the next.
+	seen := map[identity]int{}
+	for pass := range 2 {
+		open, err := admin.NewTransactions(c.client).ListOpen(ctx, slices.Collect(maps.Keys(topics)), atLeast)
+		if c.skip("transactions", err); err != nil {
+			return
+		}
+		for _, t := range open {
+			if id := (identity{Partition{t.Topic, t.Partition}, t.StartOffset}); t.Hanging {
+				if seen[id]++; seen[id] == 2 {
+					c.hanging = append(c.hanging, t)
+				}
+			}
+		}
+		if pass == 0 && len(seen) == 0 {
+			return
+		}
+	}
+}
+
+// readConfigs reads the settings of the topics for which a rule needs them.
+func (c *collector) readConfigs(ctx context.Context) {
+	topics := map[string]bool{}
+	for _, p := range c.partitions {
+		if len(p.isr) < len(p.replicas) || c.options.CanStop != nil && slices.Contains(p.isr, *c.options.CanStop) {
+			topics[p.id.Topic] = true
+		}
+	}
+	for _, g := range c.groups {
+		for _, p := range g.Partitions {
+			if p.Lag > 0 {
+				topics[p.Topic] = true
+			}
+		}
+	}
+	var err error
+	c.configs, err = c.direct.TopicConfigs(ctx, slices.Collect(maps.Keys(topics)),
+		"min.insync.replicas", "cleanup.policy", "retention.ms", "retention.bytes")
+	c.skip("topic settings", err)
+}
+
+// readExpiry looks up by time what retention.ms will soon delete, where the lag in time does not show it.
+func (c *collector) readExpiry(ctx context.Context) {
+	timestamps := map[kafka.TopicPartition]int64{}
+	for _, g := range c.groups {
+		for _, p := range g.Partitions {
+			if p.Lag <= 0 || p.Exact {
+				continue
+			}
+			if age, ok := c.riskAge(p.Topic); ok && c.now.Add(-age).UnixMilli() > 0 {
+				timestamps[p.TopicPartition()] = c.now.Add(-age).UnixMilli()
+			}
+		}
+	}
+	c.expiringBelow = c.direct.ListOffsets(ctx, timestamps)
+	if failed := len(timestamps) - len(c.expiringBelow); failed > 0 {
+		c.skip("retention", fmt.Errorf("the lookup by time failed in %s", display.Plural(failed, "partition")))
+	}
+}

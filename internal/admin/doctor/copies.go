@@ -1,0 +1,204 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/wire"
+)
+
+// The rules in this file concern records that are lost, or whose last copy is at risk.
+
+// offsetsOf names the offsets [from, to) of a partition.
+func offsetsOf(topic string, partition int32, from, to int64) string {
+	return fmt.Sprintf("%s offsets %d to %d", Partition{topic, partition}, from, to-1)
+}
+
+// concerns adds a partition and the broker that reported it, once each.
+func (f *Finding) concerns(broker int32, p Partition) {
+	if !slices.Contains(f.Nodes, broker) {
+		f.Nodes = append(f.Nodes, broker)
+	}
+	at, found := slices.BinarySearchFunc(f.Partitions, p, func(a, b Partition) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	if !found {
+		f.Partitions = slices.Insert(f.Partitions, at, p)
+	}
+}
+
+// checkDamagedSegments reports one broker's damaged segments. They are critical once no other copy could be found.
+func checkDamagedSegments(id int32, status *wire.NodeStatus) Finding {
+	f := Finding{
+		Check: SegmentDamaged, Severity: Warning, Nodes: []int32{id},
+		Summary: fmt.Sprintf("broker %d has %s", id, display.Plural(status.DamagedSegments, "damaged segment")),
+		Advice:  "check the disk; segments are repaired if another replica has them, and this command names them",
+		Fix:     fmt.Sprintf("stele events --kind disk --node %d", id),
+	}
+	for _, d := range status.Damaged {
+		state := "are being repaired"
+		if d.Unrepaired {
+			state, f.Severity = "were found on no other replica", Critical
+			f.Advice = "start the other replicas, or restore the files from a backup; otherwise give the records up " +
+				"with `stele log salvage`; this command names the files"
+		}
+		f.concerns(id, Partition{d.Topic, d.Partition})
+		f.Evidence = append(f.Evidence, offsetsOf(d.Topic, d.Partition, d.From, d.To)+" "+state)
+	}
+	return f
+}
+
+// checkSecondWriter reports another cluster that uses the remote store.
+func (s *snapshot) checkSecondWriter() []Finding {
+	f := Finding{
+		Check: SecondWriter, Severity: Warning, Fix: "stele tier resolve",
+		Summary: "another cluster with this cluster's ID has tried to write to the remote store",
+		Advice:  "stop the other cluster, then decide whose records stay; this command shows the choice",
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.tier)) {
+		b := s.tier[id].Broker
+		if b == nil || b.SecondWriter == "" {
+			continue
+		}
+		f.Nodes = append(f.Nodes, id)
+		if !slices.Contains(f.Evidence, b.SecondWriter) {
+			f.Evidence = append(f.Evidence, b.SecondWriter)
+		}
+		if b.Fenced {
+			f.Severity = Critical
+			f.Summary = "the remote store has another writer, so nothing is uploaded or deleted and the disks fill"
+		}
+	}
+	if f.Nodes == nil {
+		return nil
+	}
+	return []Finding{f}
+}
+
+// checkRemoteLogs reports remote logs that conflict with a replica or cannot be read.
+func (s *snapshot) checkRemoteLogs() (found []Finding) {
+	conflict := Finding{
+		Check: RemoteConflict, Severity: Critical, Fix: "stele tier resolve",
+		Advice: "both histories are kept, and the disks fill, until you decide which stays; this command shows the choice",
+	}
+	damage := Finding{
+		Check: RemoteDamaged, Severity: Critical, Fix: "stele tier verify",
+		Advice: "put the objects back from a backup or an earlier version; if a broker still has the records, make it " +
+			"the leader; otherwise give them up with `stele tier repair`",
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.tier)) {
+		for _, p := range s.tier[id].Problems {
+			f, line := &damage, fmt.Sprintf("%s: %s", offsetsOf(p.Topic, p.Partition, p.From, p.To), p.Detail)
+			if p.Conflict {
+				f = &conflict
+			} else if p.LocalCopy {
+				line += fmt.Sprintf("; broker %d still has them", id)
+			}
+			f.concerns(id, Partition{p.Topic, p.Partition})
+			if !slices.Contains(f.Evidence, line) {
+				f.Evidence = append(f.Evidence, line)
+			}
+		}
+	}
+	conflict.Summary = fmt.Sprintf("the remote store has other records than the brokers in %s",
+		display.Plural(len(conflict.Partitions), "partition"))
+	damage.Summary = fmt.Sprintf("remote records of %s are missing or corrupt",
+		display.Plural(len(damage.Partitions), "partition"))
+	for _, f := range [...]Finding{conflict, damage} {
+		if slices.Sort(f.Evidence); f.Nodes != nil {
+			found = append(found, f)
+		}
+	}
+	return found
+}
+
+// explained reports whether another finding gives the reason why a partition's uploads fail.
+func explained(status wire.TierStatus, p wire.TierPartition) bool {
+	fenced := status.Broker != nil && status.Broker.Fenced
+	return fenced || slices.ContainsFunc(status.Problems, func(problem wire.TierProblem) bool {
+		return problem.Topic == p.Topic && problem.Partition == p.Partition
+	})
+}
+
+// checkDiscarded reports committed records that were removed without anyone asking for it, while they can be saved.
+func (s *snapshot) checkDiscarded() []Finding {
+	f := Finding{
+		Check: RecordsDiscarded, Severity: Warning, Fix: "stele discarded list",
+		Advice: "copy what you need with `stele log dump --records` before it is deleted; " +
+			"`stele discarded purge` deletes it now, and ends this finding",
+	}
+	for _, b := range s.brokers {
+		if b.Status == nil {
+			continue
+		}
+		for _, d := range b.Status.Discarded {
+			if d.Requested || d.Lost {
+				continue
+			}
+			place := fmt.Sprint("on broker ", b.Broker.Broker)
+			if d.Remote {
+				place = "in the remote store"
+			}
+			f.concerns(b.Broker.Broker, Partition{d.Topic, d.Partition})
+			f.Evidence = append(f.Evidence,
+				fmt.Sprintf("%s %s: %s", offsetsOf(d.Topic, d.Partition, d.From, d.To), place, d.Cause))
+		}
+	}
+	if f.Nodes == nil {
+		return nil
+	}
+	slices.Sort(f.Evidence)
+	f.Summary = fmt.Sprintf("committed records were removed from %s, and a copy is still kept",
+		display.Plural(len(f.Partitions), "partition"))
+	return []Finding{f}
+}
+
+// checkLost reports committed records that a partition's only replica lacked when it started.
+func (s *snapshot) checkLost() []Finding {
+	f := Finding{
+		Check: RecordsLost, Severity: Critical, Fix: "stele events --kind truncation",
+		Advice: "new records get these offsets, so write the lost ones again and check the consumers that had read " +
+			"them; more replicas or flush.messages=1 protect against a power loss; " +
+			"`stele discarded purge` ends this finding",
+	}
+	for _, b := range s.brokers {
+		if b.Status == nil {
+			continue
+		}
+		for _, d := range b.Status.Discarded {
+			if d.Lost {
+				f.concerns(b.Broker.Broker, Partition{d.Topic, d.Partition})
+				f.Evidence = append(f.Evidence,
+					fmt.Sprintf("%s on broker %d: %s", offsetsOf(d.Topic, d.Partition, d.From, d.To), b.Broker.Broker, d.Cause))
+			}
+		}
+	}
+	if f.Nodes == nil {
+		return nil
+	}
+	slices.Sort(f.Evidence)
+	f.Summary = "committed records of " + display.Plural(len(f.Partitions), "partition") + " are lost"
+	return []Finding{f}
+}
+
+// checkRetentionPause reports that retention waits for an operator.
+func (s *snapshot) checkRetentionPause() []Finding {
+	for _, b := range s.brokers {
+		if b.Status == nil || b.Status.RetentionPausedUntil == 0 {
+			continue
+		}
+		left := time.UnixMilli(b.Status.RetentionPausedUntil).Sub(s.now).Round(time.Minute)
+		return []Finding{{
+			Check: RetentionPaused, Severity: Warning, Fix: "stele cluster resume-retention",
+			Summary: fmt.Sprintf("retention and compaction are paused for another %s, after a restore or recovery",
+				display.Duration(max(left, time.Minute))),
+			Advice: "the settings may be older than the records: check retention.ms, retention.bytes and " +
+				"cleanup.policy of every topic, then resume",
+		}}
+	}
+	return nil
+}

@@ -1,0 +1,137 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/wire"
+)
+
+// healthySnapshot has three combined nodes, and the topic t with 60 partitions of three replicas.
+func healthySnapshot() *snapshot {
+	s := &snapshot{
+		now: time.UnixMilli(1_700_000_000_000), quorum: &kmsg.DescribeQuorumResponseTopicPartition{LeaderID: 1},
+		dirs: map[int32][]admin.LogDir{}, configs: map[string]map[string]string{"t": {
+			"min.insync.replicas": "2", "cleanup.policy": "delete", "retention.ms": "86400000", "retention.bytes": "1000",
+		}},
+	}
+	for id := int32(1); id <= 3; id++ {
+		s.brokers = append(s.brokers, admin.Probe{Broker: admin.Broker{Broker: id}, Status: &wire.NodeStatus{Node: id}})
+		s.dirs[id] = []admin.LogDir{{Broker: id, Dir: "/d", State: "online", Total: 1e12, Usable: 3e10}}
+		s.quorum.CurrentVoters = append(s.quorum.CurrentVoters,
+			kmsg.DescribeQuorumResponseTopicPartitionReplicaState{ReplicaID: id, LastFetchTimestamp: 100_000})
+	}
+	for p := range int32(60) {
+		replicas := []int32{p%3 + 1, (p+1)%3 + 1, (p+2)%3 + 1}
+		s.partitions = append(s.partitions, partition{Partition{"t", p}, replicas[0], replicas, replicas, nil})
+	}
+	return s
+}
+
+// These are the cases that are slow or unreliable to stage; test/doctor stages the others on real nodes.
+func TestRules(t *testing.T) {
+	t.Parallel()
+	filling := func(other, observed int64) func(*snapshot) {
+		return func(s *snapshot) {
+			s.dirs[2][0].DiskSpace = &wire.DiskSpace{
+				Level: levelFilling, BytesPerSec: 1e7, OtherBytesPerSec: other, ObservedSeconds: observed,
+				SecondsLeft: new(int64(3000)),
+			}
+		}
+	}
+	lagging := func(groups int, lag admin.PartitionLag, size int64) func(*snapshot) {
+		return func(s *snapshot) {
+			lag.Topic, lag.HighWatermark = "t", 100
+			s.dirs[1][0].Replicas = []admin.Replica{{Topic: "t", Size: size}}
+			s.expiringBelow = map[kafka.TopicPartition]int64{}
+			if !lag.Exact {
+				s.expiringBelow[lag.TopicPartition()] = -1
+			}
+			for g := range groups {
+				s.groups = append(s.groups, admin.GroupLag{Group: fmt.Sprint("-g", g), Partitions: []admin.PartitionLag{lag}})
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		change        func(*snapshot)
+		checks, words string
+	}{
+		"a fairly full disk":              {func(*snapshot) {}, "", ""},
+		"topics fill a disk":              {filling(0, 30), DiskFilling, "full in about 50m"},
+		"another process writes a little": {filling(1e7, 30), "", ""},
+		"another process keeps writing":   {filling(1e7, 600), DiskFilling, "are not the cause"},
+		"a directory fails": {func(s *snapshot) {
+			s.dirs[1][0].State, s.partitions[0].leader, s.partitions[0].offline = "offline", -1, []int32{1}
+		}, "disk-offline leaderless", "stele log salvage"},
+		"a reassignment adds a replica": {func(s *snapshot) {
+			s.partitions[0].isr, s.adding = []int32{1, 2}, map[kafka.TopicPartition][]int32{{Topic: "t"}: {3}}
+		}, "", ""},
+		"a voter is silent": {
+			func(s *snapshot) { s.quorum.CurrentVoters[2].LastFetchTimestamp = 1 }, VoterDown, "2 of 3 voters",
+		},
+		"a broker is cut off": {
+			func(s *snapshot) { s.brokers[2].Status.MetadataLagMs = 60_000 }, BrokerIsolated, "for 1m0s",
+		},
+		"two brokers advertise one address": {
+			func(s *snapshot) { s.brokers[2].Err = admin.ErrWrongBroker }, AddressUnreachable, "another broker",
+		},
+		"a broker has just been killed": {
+			func(s *snapshot) { s.brokers[2].Err = syscall.ECONNREFUSED }, BrokerDown, "connection refused",
+		},
+		"a stop while a hung broker is still in the ISR": {func(s *snapshot) {
+			s.brokers[2].Err, s.options.CanStop = context.DeadlineExceeded, new(int32(2))
+		}, UnsafeToStop, "60 partitions would fall below"},
+		"a stop while a broker without a controller is still in the ISR": {func(s *snapshot) {
+			s.brokers[2].Status.MetadataLagMs, s.options.CanStop = 6000, new(int32(2))
+		}, UnsafeToStop, "60 partitions would fall below"},
+		"a stop while another broker's disk is full": {func(s *snapshot) {
+			s.dirs = map[int32][]admin.LogDir{3: {{DiskSpace: &wire.DiskSpace{Level: levelReserve}}}}
+			s.options.CanStop = new(int32(2))
+		}, UnsafeToStop, "60 partitions would fall below"},
+		"a stop of an unknown node": {
+			func(s *snapshot) { s.options.CanStop = new(int32(9)) }, UnsafeToStop, "neither a broker nor a voter",
+		},
+		"one broker leads everything": {func(s *snapshot) {
+			for i := range s.partitions {
+				s.partitions[i].leader = 1
+			}
+		}, Skew, "stele partition elect --all"},
+		"one broker stores most": {func(s *snapshot) { s.dirs[3][0].Size = 5e11 }, Skew, "broker 3 stores 500.0 GB"},
+		"uploads are slow": {func(s *snapshot) {
+			s.tier = map[int32]wire.TierStatus{1: {Partitions: []wire.TierPartition{{Topic: "t", LagSegments: 9}}}}
+		}, UploadLag, "are behind"},
+		"an old segment has just been closed": {func(s *snapshot) {
+			s.tier = map[int32]wire.TierStatus{1: {Partitions: []wire.TierPartition{{Topic: "t", LagSegments: 1}}}}
+		}, "", ""},
+		"a group is far from retention.bytes": {lagging(1, admin.PartitionLag{Lag: 50, Exact: true}, 1000), "", ""},
+		"many groups are close to retention.bytes": {
+			lagging(500, admin.PartitionLag{Lag: 90, Exact: true}, 1000), RetentionRisk, "retention.bytes=3000",
+		},
+		"remote records expire":             {lagging(1, admin.PartitionLag{Lag: 9}, 0), RetentionRisk, "retention.ms="},
+		"one offset may be a commit marker": {lagging(1, admin.PartitionLag{Lag: 1}, 0), "", ""},
+		"records have expired": {
+			lagging(1, admin.PartitionLag{LogStart: 5, Lag: 95}, 0), RecordsExpired, "group explain -- -g0",
+		},
+	} {
+		s := healthySnapshot()
+		c.change(s)
+		var checks []string
+		found := s.diagnose().Findings
+		for _, f := range found {
+			if checks = append(checks, f.Check); len(f.Evidence) > maxEvidence+1 || len(f.Groups) > maxListed {
+				t.Errorf("%s: the finding is not bounded", name)
+			}
+		}
+		if strings.Join(checks, " ") != c.checks || !strings.Contains(fmt.Sprint(found), c.words) {
+			t.Errorf("%s: want %q with %q, got %+v", name, c.checks, c.words, found)
+		}
+	}
+}

@@ -1,0 +1,226 @@
+package doctor
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/wire"
+)
+
+// voterTimeout is the time without a fetch after which a voter counts as down.
+const voterTimeout = 5 * time.Second
+
+// broker returns a registered broker, or nil.
+func (s *snapshot) broker(id int32) *admin.Probe {
+	at, ok := slices.BinarySearchFunc(s.brokers, id, func(b admin.Probe, id int32) int {
+		return int(b.Broker.Broker) - int(id)
+	})
+	if !ok {
+		return nil
+	}
+	return &s.brokers[at]
+}
+
+// failed reports whether a broker is known to be stopped, fenced or hung.
+func (s *snapshot) failed(id int32) bool {
+	b := s.broker(id)
+	return b == nil || b.Fenced || b.Err != nil && !s.running[id]
+}
+
+func isolated(status *wire.NodeStatus) bool {
+	return status != nil && status.MetadataLagMs > admin.StaleMetadata.Milliseconds()
+}
+
+func (s *snapshot) checkController() []Finding {
+	if s.quorumErr == nil {
+		return nil
+	}
+	f := Finding{
+		Check: NoController, Severity: Critical,
+		Summary: "no active controller responds: leaders cannot be elected, and partition states may be out of date",
+		Advice: "start a majority of the voters, and check the network between the nodes; if a majority is lost for " +
+			"good, see `stele quorum recover --help`",
+		Fix: "stele cluster quorum",
+	}
+	for _, b := range s.brokers {
+		if b.Err != nil {
+			f.Nodes = append(f.Nodes, b.Broker.Broker)
+			f.Evidence = append(f.Evidence, fmt.Sprintf("node %d at %s: %s", b.Broker.Broker, b.Address(), b.Problem()))
+		} else if isolated(b.Status) {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("broker %d has had no contact with a controller for %s",
+				b.Broker.Broker, display.Millis(b.Status.MetadataLagMs)))
+		}
+	}
+	if f.Evidence == nil {
+		f.Evidence = []string{"DescribeQuorum failed: " + admin.Probe{Err: s.quorumErr}.Problem()}
+	}
+	return []Finding{f}
+}
+
+func (s *snapshot) checkBrokerCount() []Finding {
+	running := 0
+	for _, b := range s.brokers {
+		if !b.Fenced {
+			running++
+		}
+	}
+	if running >= s.options.Brokers {
+		return nil
+	}
+	return []Finding{{
+		Check: TooFewBrokers, Severity: Warning, Advice: "start the other brokers",
+		Summary: fmt.Sprintf("%d of %d brokers are running", running, s.options.Brokers),
+	}}
+}
+
+func (s *snapshot) checkBrokers() (found []Finding) {
+	for _, b := range s.brokers {
+		id := b.Broker.Broker
+		f := Finding{Severity: Critical, Nodes: []int32{id}}
+		if b.Err != nil {
+			f.Evidence = []string{fmt.Sprintf("its advertised address is %s: %s", b.Address(), b.Problem())}
+		}
+		switch {
+		case b.Fenced && b.Err == nil, b.Err == nil && isolated(b.Status) && s.quorum != nil:
+			f.Check, f.Summary = BrokerIsolated, fmt.Sprintf("broker %d is running, but is fenced", id)
+			if !b.Fenced {
+				f.Summary = fmt.Sprintf("broker %d is running, but has stale metadata", id)
+			}
+			if isolated(b.Status) {
+				f.Evidence = []string{"no contact with the controller for " + display.Millis(b.Status.MetadataLagMs)}
+			}
+			f.Advice = "wait if it is starting or stopping; otherwise check its /readyz, its log and its connection " +
+				"to the controllers"
+		case b.Err == nil:
+			continue
+		case !b.Fenced && (s.running[id] || errors.Is(b.Err, admin.ErrWrongBroker)):
+			f.Check = AddressUnreachable
+			f.Summary = fmt.Sprintf("broker %d is running, but cannot be reached at its advertised address %s", id,
+				b.Address())
+			f.Advice = "set its advertised.listeners to an address that clients can reach and restart it, or open " +
+				"the firewall; a timeout can also mean that it is overloaded"
+		case b.Fenced || errors.Is(b.Err, syscall.ECONNREFUSED) && (s.quorum != nil || s.quorumErr != nil):
+			f.Check, f.Summary = BrokerDown, fmt.Sprintf("broker %d is down", id)
+			f.Advice = fmt.Sprintf("start or restart it on %s; if it will not return, move its replicas with `stele "+
+				"partition reassign plan --drain %d`, then run `stele cluster unregister %[2]d`", b.Host, id)
+		default:
+			f.Check, f.Summary = BrokerUnresponsive, fmt.Sprintf("broker %d does not respond", id)
+			f.Advice = fmt.Sprintf("check the process on %s, the network and its advertised.listeners; restart it if "+
+				"it hangs", b.Host)
+		}
+		if b.Fenced {
+			f.Evidence = append(f.Evidence, "the controller has fenced it")
+			f.Severity = s.impact(id)
+		}
+		if s.quorum != nil && slices.Contains(s.votersDown(), id) {
+			f.Evidence = append(f.Evidence, s.quorumMargin())
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// votersDown returns the voters that do not follow the leader. The quorum must be known.
+func (s *snapshot) votersDown() (down []int32) {
+	now := lastFetch(s.quorum, s.quorum.LeaderID)
+	for _, v := range s.quorum.CurrentVoters {
+		b := s.broker(v.ReplicaID)
+		stopped := b != nil && b.Fenced && errors.Is(b.Err, syscall.ECONNREFUSED)
+		stalled := s.earlier != nil && (v.LastFetchTimestamp <= lastFetch(s.earlier, v.ReplicaID) ||
+			v.LogEndOffset < s.earlier.HighWatermark)
+		if v.ReplicaID != s.quorum.LeaderID &&
+			(stopped || stalled || now-v.LastFetchTimestamp > voterTimeout.Milliseconds()) {
+			down = append(down, v.ReplicaID)
+		}
+	}
+	return down
+}
+
+func (s *snapshot) isVoter(id int32) bool {
+	type voter = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
+	return slices.ContainsFunc(s.quorum.CurrentVoters, func(v voter) bool { return v.ReplicaID == id })
+}
+
+func (s *snapshot) quorumMargin() string {
+	voters := len(s.quorum.CurrentVoters)
+	return fmt.Sprintf("%d of %d voters follow the active controller, and %d are needed", voters-len(s.votersDown()),
+		voters, voters/2+1)
+}
+
+func (s *snapshot) checkVoters() (found []Finding) {
+	if s.quorum == nil {
+		return nil
+	}
+	withoutVote := map[int32]bool{}
+	for _, b := range s.brokers {
+		id := b.Broker.Broker
+		// A new controller must be in sync before it is added to the voters.
+		if b.Status == nil || b.Status.WithoutVote == "" || s.options.InSync && !s.isVoter(id) {
+			continue
+		}
+		f := Finding{
+			Check: NoVote, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
+			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote", id),
+			Advice:  "add it to the voters", Fix: "stele cluster voters add " + Quote(b.Status.WithoutVote),
+		}
+		if s.isVoter(id) {
+			f.Evidence = append(f.Evidence, "the voter with its node id has another metadata directory")
+			f.Advice, f.Fix = "replace that voter", fmt.Sprintf("stele cluster voters remove %d && %s", id, f.Fix)
+		}
+		found, withoutVote[id] = append(found, f), true
+	}
+	for _, id := range s.votersDown() {
+		if withoutVote[id] || s.broker(id) != nil && s.failed(id) { // reported with its broker
+			continue
+		}
+		found = append(found, Finding{
+			Check: VoterDown, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
+			Summary: fmt.Sprintf("voter %d is down or behind", id),
+			Advice: fmt.Sprintf("start it; if it is running, its /readyz says why it does not vote; if it will not "+
+				"return, run `stele cluster voters remove %d`", id),
+		})
+	}
+	return found
+}
+
+func (s *snapshot) checkCertificates() (found []Finding) {
+	type identity struct {
+		subject string
+		expiry  int64
+	}
+	index := map[identity]int{}
+	for _, b := range s.brokers {
+		if b.Status == nil {
+			continue
+		}
+		for _, c := range b.Status.Expiring {
+			key := identity{c.Subject, c.NotAfter.Unix()}
+			if _, known := index[key]; !known {
+				f := Finding{
+					Check: CertificateExpiring, Severity: Warning,
+					Summary: fmt.Sprintf("the certificate %s expires in %s", c.Subject,
+						display.Duration(c.NotAfter.Sub(s.now))),
+					Evidence: []string{"it is valid until " + display.Time(&c.NotAfter)},
+					Advice:   "replace the file on each of these nodes; it is reloaded within seconds, without a restart",
+				}
+				if c.NotAfter.Before(s.now) {
+					f.Severity = Critical
+					f.Summary = fmt.Sprintf("the certificate %s has expired: new connections fail", c.Subject)
+				}
+				index[key], found = len(found), append(found, f)
+			}
+			f := &found[index[key]]
+			f.Nodes = slices.Compact(append(f.Nodes, b.Broker.Broker))
+			f.Evidence = append(f.Evidence,
+				fmt.Sprintf("node %d has it in the %s of listener %s", b.Broker.Broker, c.Store, c.Listener))
+		}
+	}
+	return found
+}

@@ -1,0 +1,215 @@
+package doctor
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// minISR returns the effective min.insync.replicas (KIP-966), or 1 if it is unknown.
+func (s *snapshot) minISR(p *partition) int {
+	return int(max(1, min(s.setting(p.id.Topic, "min.insync.replicas"), int64(len(p.replicas)))))
+}
+
+// missing returns the replicas whose absence explains a partition's state. A replica that a reassignment is adding is
+// expected to be behind.
+func (s *snapshot) missing(p *partition) (ids []int32) {
+	for _, id := range p.replicas {
+		if p.leader < 0 && (s.failed(id) || slices.Contains(p.offline, id)) ||
+			p.leader >= 0 && !slices.Contains(p.isr, id) &&
+				(s.options.InSync || !slices.Contains(s.adding[kafka.TopicPartition(p.id)], id)) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// state returns the check that a partition fails, or "".
+func (s *snapshot) state(p *partition) string {
+	switch {
+	case p.leader < 0:
+		return Leaderless
+	case len(p.isr) >= len(p.replicas) || len(s.missing(p)) == 0:
+		return ""
+	case len(p.isr) < s.minISR(p):
+		return UnderMinISR
+	}
+	return UnderReplicated
+}
+
+// impact returns the severity of a broker's absence.
+func (s *snapshot) impact(broker int32) Severity {
+	for i := range s.partitions {
+		p := &s.partitions[i]
+		if state := s.state(p); (state == Leaderless || state == UnderMinISR) && slices.Contains(s.missing(p), broker) {
+			return Critical
+		}
+	}
+	return Warning
+}
+
+// cause says why a broker's replica is missing.
+func (s *snapshot) cause(p *partition, id int32) string {
+	switch b := s.broker(id); {
+	case b == nil || b.Fenced && b.Err != nil:
+		return fmt.Sprintf("broker %d is down", id)
+	case b.Fenced:
+		return fmt.Sprintf("broker %d is fenced", id)
+	case s.failed(id):
+		return fmt.Sprintf("broker %d does not respond", id)
+	case slices.Contains(p.offline, id):
+		return fmt.Sprintf("the log or log directory on broker %d has failed", id)
+	case slices.ContainsFunc(s.dirs[id], func(d admin.LogDir) bool { return level(d) == levelReserve }):
+		return fmt.Sprintf("a disk of broker %d is full", id)
+	}
+	return fmt.Sprintf("broker %d has not caught up", id)
+}
+
+func (s *snapshot) checkPartitions() (found []Finding) {
+	for _, kind := range []struct {
+		check                    string
+		severity                 Severity
+		singular, plural, advice string
+	}{
+		{
+			Leaderless, Critical, "has no leader", "have no leader",
+			"bring those replicas back; this command shows what each election waits for, and the risk of forcing it",
+		},
+		{
+			UnderMinISR, Critical, "rejects writes with acks=all", "reject writes with acks=all",
+			"bring those replicas back, to reach min.insync.replicas; this command waits until they have caught up",
+		},
+		{
+			UnderReplicated, Warning, "is under-replicated", "are under-replicated",
+			"bring those replicas back, and stop no other node; this command waits until they have caught up",
+		},
+	} {
+		f := Finding{Check: kind.check, Severity: kind.severity, Advice: kind.advice}
+		causes, nodes, failed := map[string]bool{}, map[int32]bool{}, false
+		for i := range s.partitions {
+			if p := &s.partitions[i]; s.state(p) == kind.check {
+				f.Partitions = append(f.Partitions, p.id)
+				for _, id := range s.missing(p) {
+					causes[s.cause(p, id)], nodes[id] = true, true
+					failed = failed || slices.Contains(p.offline, id) && !s.failed(id)
+				}
+			}
+		}
+		if f.Partitions == nil {
+			continue
+		}
+		listed := slices.Sorted(maps.Keys(causes))
+		if len(listed) == 0 {
+			listed = []string{"no running replica is known to have all committed records"}
+		} else if len(listed) > 4 {
+			listed = append(listed[:3], fmt.Sprintf("%d more", len(listed)-3))
+		}
+		f.Summary = count(len(f.Partitions), "partition", kind.singular, kind.plural) + " because " +
+			strings.Join(listed, " and ")
+		f.Nodes, f.Evidence = slices.Sorted(maps.Keys(nodes)), byTopic(f.Partitions)
+		if f.Fix = "stele doctor --in-sync --wait 30m"; kind.check == Leaderless {
+			f.Fix = "stele topic describe --unavailable-partitions"
+		}
+		if kind.check == Leaderless && len(f.Partitions) > 1 {
+			f.Advice += "; `stele partition elect --unclean --all --dry-run` sums up that risk for all of them"
+		}
+		if failed && kind.check == Leaderless {
+			f.Advice += "; if the last copy is damaged, the broker's log says so and names `stele log salvage`"
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// checkStop reports what stopping a node would make unavailable.
+func (s *snapshot) checkStop(node int32) (found []Finding) {
+	unsafe := func(summary, advice string, evidence []string, partitions []Partition) {
+		found = append(found, Finding{
+			Check: UnsafeToStop, Severity: Critical, Summary: summary, Advice: advice, Evidence: evidence,
+			Nodes: []int32{node}, Partitions: partitions,
+		})
+	}
+	if s.quorum != nil {
+		down, voters := s.votersDown(), s.quorum.CurrentVoters
+		votes := s.isVoter(node)
+		if !votes && s.broker(node) == nil {
+			unsafe(fmt.Sprintf("node %d is neither a broker nor a voter of this cluster", node),
+				"check the node id with `stele cluster describe`", nil, nil)
+		}
+		if votes && !slices.Contains(down, node) && len(voters)-len(down)-1 <= len(voters)/2 {
+			evidence := []string{s.quorumMargin()}
+			for _, id := range down {
+				evidence = append(evidence, fmt.Sprintf("voter %d is down or behind", id))
+			}
+			unsafe(fmt.Sprintf("without node %d the quorum would have no majority", node),
+				"first start the other voters, or add some with `stele cluster voters add`", evidence, nil)
+		}
+	}
+	var last, needed []Partition
+	for i := range s.partitions {
+		p := &s.partitions[i]
+		if p.leader < 0 || !slices.Contains(p.isr, node) {
+			continue
+		}
+		others := 0
+		for _, id := range p.isr {
+			if id != node && s.canTakeOver(id) { // the ISR shrinks some time after a failure
+				others++
+			}
+		}
+		if others == 0 {
+			last = append(last, p.id)
+		} else if others < s.minISR(p) {
+			needed = append(needed, p.id)
+		}
+	}
+	const advice = "wait for the other replicas to catch up (--wait); if a topic has too few, add some with `stele " +
+		"partition reassign plan TOPIC --replication-factor N`"
+	if last != nil {
+		unsafe(fmt.Sprintf("without node %d, %s would have no leader", node, display.Plural(len(last), "partition")),
+			advice, byTopic(last), last)
+	}
+	if needed != nil {
+		unsafe(fmt.Sprintf("without node %d, %s would fall below min.insync.replicas", node,
+			display.Plural(len(needed), "partition")), advice, byTopic(needed), needed)
+	}
+	return found
+}
+
+// canTakeOver reports whether a broker in an ISR can still be elected and accept writes.
+func (s *snapshot) canTakeOver(id int32) bool {
+	return !s.failed(id) && !isolated(s.broker(id).Status) &&
+		!slices.ContainsFunc(s.dirs[id], func(dir admin.LogDir) bool { return level(dir) == levelReserve })
+}
+
+func (s *snapshot) checkInternalTopics() (found []Finding) {
+	replicas := map[string]int{}
+	for _, p := range s.partitions {
+		if n, seen := replicas[p.id.Topic]; config.ReplicationSetting(p.id.Topic) != "" && (!seen ||
+			len(p.replicas) < n) {
+			replicas[p.id.Topic] = len(p.replicas)
+		}
+	}
+	for _, topic := range slices.Sorted(maps.Keys(replicas)) {
+		if repair := config.ReplicationRepair(config.Defaults(), topic, replicas[topic], len(s.brokers)); repair != "" {
+			found = append(found, Finding{
+				Check: WeakInternalTopic, Severity: Warning, Advice: "raise its replication factor", Fix: repair,
+				Summary: fmt.Sprintf("%s has only %s on %d brokers", topic, display.Plural(replicas[topic], "replica"),
+					len(s.brokers)),
+				Evidence: []string{map[string]string{
+					kafka.GroupTopic:       "consumer groups stop while one of its partitions is unavailable",
+					kafka.TransactionTopic: "transactions stop while one of its partitions is unavailable",
+					kafka.ShareTopic:       "share groups stop while one of its partitions is unavailable",
+					kafka.EventTopic:       "past events cannot be read while it is unavailable",
+				}[topic]},
+			})
+		}
+	}
+	return found
+}

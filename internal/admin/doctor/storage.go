@@ -1,0 +1,174 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+)
+
+// Values of wire.DiskSpace.Level.
+const (
+	levelFilling = "filling"
+	levelSoft    = "soft limit"
+	levelReserve = "reserve"
+)
+
+// level returns the disk space level that the broker reports, or "".
+func level(dir admin.LogDir) string {
+	if dir.DiskSpace == nil {
+		return ""
+	}
+	return dir.DiskSpace.Level
+}
+
+// foreignForecast is how long other processes must have been observed before their writes are extrapolated.
+const foreignForecast = 5 * time.Minute
+
+func (s *snapshot) checkDisks() (found []Finding) {
+	for _, b := range s.brokers {
+		id := b.Broker.Broker
+		for _, dir := range s.dirs[id] {
+			if f, ok := checkDisk(dir, b.Status == nil); ok {
+				found = append(found, f)
+			}
+		}
+		if b.Status != nil && b.Status.DamagedSegments > 0 {
+			found = append(found, checkDamagedSegments(id, b.Status))
+		}
+	}
+	return found
+}
+
+// checkDisk checks one log directory. byUsage is for brokers without disk space levels, which fail when a disk is full.
+func checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool) {
+	where, space := fmt.Sprintf("%s on broker %d", dir.Dir, dir.Broker), dir.DiskSpace
+	f = Finding{
+		Check: DiskFull, Severity: Warning, Nodes: []int32{dir.Broker},
+		Advice: "enlarge the volume, shorten the retention of the largest topics, or move replicas to other brokers; " +
+			"this command lists their sizes",
+		Fix: "stele cluster log-dirs --replicas",
+	}
+	switch {
+	case dir.State == "offline":
+		return Finding{
+			Check: DiskOffline, Severity: Critical, Nodes: f.Nodes,
+			Summary: "the log directory " + where + " is offline",
+			Advice:  "repair or replace the disk, and restart the broker; this command shows the error",
+			Fix:     fmt.Sprintf("stele events --kind disk --node %d", dir.Broker),
+		}, true
+	case level(dir) == levelReserve:
+		f.Severity, f.Summary = Critical, "the disk of "+where+" is full: writes are rejected"
+	case level(dir) == levelSoft:
+		f.Summary = "the disk of " + where + " is nearly full: producers are throttled"
+	case byUsage && dir.Total > 0 && dir.Usable >= 0 && dir.Usable < dir.Total/20:
+		f.Summary = "the disk of " + where + " is nearly full"
+	case level(dir) == levelFilling:
+		if 2*space.OtherBytesPerSec >= space.BytesPerSec && space.ObservedSeconds < int64(foreignForecast.Seconds()) {
+			return f, false
+		}
+		f.Check, f.Summary = DiskFilling, "the disk of "+where+" has been filling up"
+		if space.SecondsLeft != nil {
+			f.Summary = fmt.Sprintf("the disk of %s will be full in about %s", where,
+				display.Duration(time.Duration(*space.SecondsLeft)*time.Second))
+		}
+	default:
+		return f, false
+	}
+	f.Evidence = []string{fmt.Sprintf("%s of %s are free; the logs in this directory take %s",
+		display.Bytes(dir.Usable),
+		display.Bytes(dir.Total), display.Bytes(dir.Size))}
+	foreign := 10*dir.Size < dir.Total-dir.Usable
+	if space != nil {
+		f.Evidence = append(f.Evidence, fmt.Sprintf("log.dir.soft.limit.bytes is %s, and log.dir.reserve.bytes is %s",
+			display.Bytes(space.SoftLimit), display.Bytes(space.Reserve)))
+		for _, g := range space.Growing {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("%s grows by %s/s", g.Topic, display.Bytes(g.BytesPerSec)))
+		}
+		if space.OtherBytesPerSec > 0 {
+			f.Evidence = append(f.Evidence,
+				fmt.Sprintf("other files on the volume grow by %s/s", display.Bytes(space.OtherBytesPerSec)))
+		}
+		if f.Check == DiskFilling {
+			foreign = 2*space.OtherBytesPerSec > space.BytesPerSec
+		}
+	}
+	if foreign {
+		f.Advice, f.Fix = "the logs in this directory are not the cause: remove other files from the volume, "+
+			"enlarge it, or lower the limits if they are too high for it", ""
+	} else {
+		f.Evidence = append(f.Evidence, largest(dir)...)
+	}
+	return f, true
+}
+
+// largest describes the three largest topics in the directories.
+func largest(dirs ...admin.LogDir) (lines []string) {
+	sizes := map[string]int64{}
+	for _, dir := range dirs {
+		for _, r := range dir.Replicas {
+			sizes[r.Topic] += r.Size
+		}
+	}
+	topics := slices.SortedFunc(maps.Keys(sizes), func(a, b string) int {
+		return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b))
+	})
+	for _, topic := range topics[:min(len(topics), 3)] {
+		lines = append(lines, fmt.Sprintf("%s takes %s", topic, display.Bytes(sizes[topic])))
+	}
+	return lines
+}
+
+// Uploads that do not fail are behind when more than uploadSegments of a partition wait, the oldest for uploadDelay.
+const (
+	uploadSegments = 2
+	uploadDelay    = 15 * time.Minute
+)
+
+func (s *snapshot) checkUploads() []Finding {
+	f := Finding{
+		Check: UploadLag, Severity: Warning, Fix: "stele tier status",
+		Advice: "check the remote store and the bandwidth to it; local segments are kept until they are uploaded",
+	}
+	var pending int64
+	failing := false
+	for _, id := range slices.Sorted(maps.Keys(s.tier)) {
+		status, problem, before := s.tier[id], "", len(f.Partitions)
+		if status.Broker != nil && !status.Broker.Fenced {
+			problem = status.Broker.Error
+		}
+		for _, p := range status.Partitions {
+			behind := p.LagSegments > uploadSegments && p.OldestPending >= 0 &&
+				s.now.Sub(time.UnixMilli(p.OldestPending)) > uploadDelay
+			if (p.Error != "" || behind) && !explained(status, p) {
+				f.Partitions = append(f.Partitions, Partition{p.Topic, p.Partition})
+				pending, problem = pending+max(0, p.LagBytes), cmp.Or(problem, p.Error)
+			}
+		}
+		if problem != "" {
+			failing, f.Evidence = true, append(f.Evidence, fmt.Sprintf("broker %d: %s", id, problem))
+		}
+		if problem != "" || len(f.Partitions) > before {
+			f.Nodes = append(f.Nodes, id)
+		}
+	}
+	if f.Nodes == nil {
+		return nil
+	}
+	if f.Summary = "uploads to the remote store are behind"; failing {
+		f.Summary = "requests to the remote store fail"
+	}
+	if f.Partitions != nil {
+		f.Summary += fmt.Sprintf(": %s of %s are not uploaded", display.Bytes(pending),
+			display.Plural(len(f.Partitions), "partition"))
+	}
+	slices.SortFunc(f.Partitions, func(a, b Partition) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	f.Evidence = append(f.Evidence, byTopic(f.Partitions)...)
+	return []Finding{f}
+}

@@ -1,0 +1,59 @@
+package inspect
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// Loss is a run of damaged batches with the offsets [From, To); see log.Loss.
+type Loss struct {
+	File     string   `json:"file"`
+	From     int64    `json:"from"`
+	To       int64    `json:"to"`
+	Bytes    int64    `json:"bytes"`
+	Notes    []string `json:"notes,omitempty"`
+	Original string   `json:"original,omitempty"`
+}
+
+// Salvage runs log.Salvage on a partition directory of a stopped node. After an error it returns the losses so far. The
+// error is an *ArgumentError if dir is not the directory of a topic's partition.
+func Salvage(dir string, execute bool) ([]Loss, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return nil, err
+	}
+	tp, ok := partitionOf(dir)
+	info, err := os.Stat(dir)
+	if err != nil || !info.IsDir() || !ok {
+		return nil, badArgument("%s is not a partition directory such as stele-data/orders-0", dir)
+	}
+	if tp.Topic == kafka.MetadataTopic {
+		return nil, badArgument("%s is the metadata log, which cannot do without any record; replace this voter's "+
+			"disk instead, or use stele quorum recover", dir)
+	}
+	if owner := info.Sys().(*syscall.Stat_t).Uid; execute && int(owner) != os.Geteuid() {
+		return nil, fmt.Errorf("%s belongs to user %d; run the command as that user, or the node could not write the "+
+			"new files", dir, owner)
+	}
+	live, unlock := lockDataDir(filepath.Dir(dir))
+	defer unlock()
+	if live {
+		return nil, fmt.Errorf("%s is in use by a running node; stop it first", filepath.Dir(dir))
+	}
+	found, err := log.Salvage(vfs.OS(), dir, execute, time.Now())
+	losses := make([]Loss, len(found))
+	for i, l := range found {
+		losses[i] = Loss{
+			File: filepath.Join(dir, l.Segment), From: l.From, To: l.To, Bytes: l.Bytes, Notes: l.Notes,
+			Original: l.Original,
+		}
+	}
+	return losses, err
+}

@@ -1,0 +1,90 @@
+package migrate
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// checkForKafka finds what works under Stele but not under Kafka; see docs/reference/differences.md.
+func (s *snapshot) checkForKafka(block, warn reporter) {
+	// The release that the operator will start is unknown until a node runs it.
+	if len(s.features) > 0 && !slices.ContainsFunc(s.nodes, func(n Node) bool { return n.Software == Kafka }) {
+		var levels []string
+		for _, name := range slices.Sorted(maps.Keys(s.features)) {
+			levels = append(levels, fmt.Sprintf("%s=%d", name, s.features[name]))
+		}
+		warn("feature-level", "Kafka starts only if it supports "+strings.Join(levels, " "), fmt.Sprintf(
+			"use a release with metadata.version %s, or the one that ran here before if no feature was upgraded since",
+			metadata.LevelLatest))
+	}
+	if ids := s.steleNodesWhere(s.usesSCRAMForControllers); ids != "" && s.controllers() > 1 {
+		block("setting", "node "+ids+": Kafka's controllers cannot authenticate each other with SCRAM",
+			"change sasl.mechanism.controller.protocol under Stele first")
+	}
+	if ids := s.steleNodesWhere(s.advertisesWildcard); ids != "" {
+		warn("setting", "node "+ids+": Kafka does not start with a listener on 0.0.0.0 that has no advertised address",
+			"set advertised.listeners in the file with which Kafka starts")
+	}
+	if leader := s.leader(); leader != nil && s.controllers() == 1 && !s.dynamic && !s.quorumKindUnknown {
+		lacksVoters := func(id int32) bool { return len(s.list(id, "controller.quorum.voters")) == 0 }
+		if ids := s.steleNodesWhere(lacksVoters); ids != "" {
+			warn("static-quorum", "node "+ids+": the metadata log has no voters that Kafka can read", fmt.Sprintf(
+				"set controller.quorum.voters=%d@%s in the files with which Kafka starts", leader.ID, leader.Controller))
+		}
+	}
+	if slices.ContainsFunc(s.topics, func(t topic) bool { return t.name == ledger.Topic }) {
+		warn("events-topic", "Kafka treats "+ledger.Topic+" as an ordinary topic, which subscriptions can match",
+			"delete it after the migration")
+	}
+}
+
+// steleNodesWhere lists the matching nodes that run Stele and whose settings are known, or returns "".
+func (s *snapshot) steleNodesWhere(match func(id int32) bool) string {
+	var ids []int32
+	for _, n := range s.nodes {
+		if _, known := s.settings[n.ID]; known && n.Software == Stele && match(n.ID) {
+			ids = append(ids, n.ID)
+		}
+	}
+	if len(ids) == 0 {
+		return ""
+	}
+	return display.IDs(ids)
+}
+
+func (s *snapshot) usesSCRAMForControllers(id int32) bool {
+	return slices.ContainsFunc(s.list(id, "sasl.mechanism.controller.protocol"), func(mechanism string) bool {
+		return strings.HasPrefix(mechanism, "SCRAM-")
+	})
+}
+
+// advertisesWildcard reports whether Kafka would advertise a client listener that is bound to 0.0.0.0.
+func (s *snapshot) advertisesWildcard(id int32) bool {
+	return len(s.list(id, "advertised.listeners")) == 0 &&
+		slices.ContainsFunc(s.list(id, "listeners"), func(listener string) bool {
+			name, address, _ := strings.Cut(listener, "://")
+			return strings.HasPrefix(address, "0.0.0.0:") &&
+				!slices.Contains(s.list(id, "controller.listener.names"), name)
+		})
+}
+
+// checkSteleSetting returns a warning if Kafka lacks the setting, or the zero Problem. def is nil for an unknown one.
+func checkSteleSetting(def *config.Def, setting admin.Setting) Problem {
+	// The cluster ID is in meta.properties too.
+	if def == nil || !strings.HasPrefix(def.Doc, "Stele only") || def.Name == "cluster.id" {
+		return Problem{}
+	}
+	advice := "make sure that nothing depends on it"
+	if strings.HasPrefix(def.Name, "java.security.") {
+		advice = "pass it to Kafka as -D" + def.Name + " in KAFKA_OPTS"
+	}
+	return Problem{"setting", "Kafka ignores " + setting.Name, advice}
+}

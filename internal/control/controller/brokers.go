@@ -1,0 +1,469 @@
+package controller
+
+import (
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/control/election"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+func itoa(id int32) string { return strconv.Itoa(int(id)) }
+
+// LostConnectionDelay is the delay before fencing a broker that closed its heartbeat connection and refuses new
+// connections.
+const LostConnectionDelay = 500 * time.Millisecond
+
+// contact is a broker's in-memory heartbeat state.
+type contact struct {
+	// last is the time of the last heartbeat, or zero if there is no session.
+	last time.Time
+	// offset is the last metadata offset the broker has applied, -1 while it is not known.
+	offset int64
+	// shutdownOffset is the end of the last batch written for the broker's controlled shutdown.
+	shutdownOffset int64
+	// lost is when the broker closed its heartbeat connection, or zero.
+	lost time.Time
+	// refused is set if its listener has since refused a connection.
+	refused bool
+	// silences are the reports of the last heartbeat about the broker's neighbors.
+	silences []Silence
+	// unresponsive is when the reports about this broker sufficed to fence it, or zero.
+	unresponsive time.Time
+	// fullDirs are the log directories that the last heartbeat reported as full.
+	fullDirs []kafka.UUID
+	// registered is when this incarnation registered, or zero if that was with another controller.
+	registered time.Time
+	// rolledBack is set if this incarnation started from an old copy of its disks.
+	rolledBack bool
+	// logs has the broker's reports for leaderless partitions. It is nil if the broker does not report.
+	logs map[kafka.TopicIDPartition]candidate.Report
+	// reported are the reports of the heartbeat that is being processed.
+	reported []candidate.Report
+}
+
+// fenceAt returns when and why the broker must be fenced before its session expires. at is zero if there is no reason.
+func (k *contact) fenceAt() (at time.Time, cause string) {
+	if k.refused {
+		return k.lost.Add(LostConnectionDelay), CauseRefused
+	}
+	return k.unresponsive, CauseUnresponsive
+}
+
+func (c *Controller) contact(id int32) *contact {
+	k := c.contacts[id]
+	if k == nil {
+		k = &contact{offset: -1}
+		c.contacts[id] = k
+	}
+	return k
+}
+
+// Touch renews a broker's session for a heartbeat that arrived at now. It may be called before the heartbeat is
+// processed.
+func (c *Controller) Touch(now time.Time, id int32, epoch int64) {
+	b, ok := c.img.Broker(id)
+	if !ok || b.Epoch != epoch {
+		return
+	}
+	k := c.contact(id)
+	if now.After(k.last) {
+		k.last = now
+	}
+	k.lost, k.refused, k.unresponsive = time.Time{}, false, time.Time{}
+}
+
+// BrokerConnectionLost records that a broker closed its heartbeat connection. A new incarnation with the same
+// directories may then register before the session expires. If BrokerListenerRefused follows, the broker is fenced
+// after LostConnectionDelay.
+func (c *Controller) BrokerConnectionLost(now time.Time, id int32) {
+	if _, ok := c.img.Broker(id); !ok {
+		return
+	}
+	k := c.contact(id)
+	k.lost, k.refused = now, false
+}
+
+// BrokerListenerRefused records that the broker's listener refused a connection after BrokerConnectionLost.
+func (c *Controller) BrokerListenerRefused(id int32) {
+	if k := c.contacts[id]; k != nil && !k.lost.IsZero() {
+		k.refused = true
+	}
+}
+
+func (c *Controller) sessionTimeout() time.Duration {
+	return c.opt.Static.Duration("broker.session.timeout.ms")
+}
+
+func (c *Controller) sessionValid(now time.Time, id int32) bool {
+	k := c.contacts[id]
+	return k != nil && !k.last.IsZero() && now.Sub(k.last) < c.sessionTimeout()
+}
+
+// RegisterBrokerReply is the result of BrokerRegistration.
+type RegisterBrokerReply struct{ BrokerEpoch int64 }
+
+// RegisterBroker handles BrokerRegistration (KIP-631). A new incarnation starts fenced, with the offset of the
+// operation's first record as its epoch. The previous incarnation is first removed from ISRs.
+func (c *Controller) RegisterBroker(at At, req *kmsg.BrokerRegistrationRequest) Result {
+	o := c.begin(at)
+	if err := o.checkRegistration(req); err != nil {
+		return failed(err)
+	}
+	epoch := at.Next
+	rec := registrationRecord(req, epoch)
+	old, exists := o.img.Broker(req.BrokerID)
+	if exists && old.IncarnationID == rec.IncarnationID {
+		epoch = old.Epoch
+		rec.BrokerEpoch, rec.Fenced, rec.InControlledShutdown = epoch, old.Fenced, old.InControlledShutdown
+		rec.CordonedLogDirs = old.CordonedDirectories
+	} else if exists {
+		clean := req.Version >= 3 && req.PreviousBrokerEpoch == old.Epoch
+		o.leaveISRs(req.BrokerID, !clean)
+		k := c.contact(req.BrokerID)
+		*k = contact{offset: -1, registered: at.Now}
+		// Every start removes the clean shutdown marker, so only an old copy of the disks has an earlier epoch's.
+		k.rolledBack = req.Version >= 3 && req.PreviousBrokerEpoch >= 0 && req.PreviousBrokerEpoch < old.Epoch
+	}
+	o.add(rec)
+	return o.result(false, RegisterBrokerReply{BrokerEpoch: epoch})
+}
+
+func registrationRecord(req *kmsg.BrokerRegistrationRequest, epoch int64) *metadata.RegisterBrokerRecord {
+	rec := &metadata.RegisterBrokerRecord{
+		BrokerID: req.BrokerID, IncarnationID: req.IncarnationID, BrokerEpoch: epoch, Rack: req.Rack, Fenced: true,
+	}
+	for _, l := range req.Listeners {
+		rec.EndPoints = append(rec.EndPoints, metadata.Endpoint{
+			Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: l.SecurityProtocol,
+		})
+	}
+	for _, f := range req.Features {
+		rec.Features = append(rec.Features, metadata.FeatureRange{
+			Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion,
+		})
+	}
+	for _, dir := range req.LogDirs {
+		rec.LogDirs = append(rec.LogDirs, dir)
+	}
+	return rec
+}
+
+func (o *op) checkRegistration(req *kmsg.BrokerRegistrationRequest) *Error {
+	if req.ClusterID != o.c.opt.ClusterID {
+		return errorf(ErrInconsistentClusterID, "this cluster is %s, not %s", o.c.opt.ClusterID, req.ClusterID)
+	}
+	if err := o.checkIncarnation(req); err != nil {
+		return err
+	}
+	if req.IsMigratingZkBroker {
+		return errorf(ErrBrokerIDNotRegistered, "a broker that runs with ZooKeeper cannot register")
+	}
+	if o.img.MetadataVersion() >= metadata.LevelDirectories {
+		if err := o.checkDirectories(req); err != nil {
+			return err
+		}
+	}
+	return o.checkFeatures(req)
+}
+
+// checkIncarnation rejects a new incarnation while the old one has a valid session, unless the old one closed its
+// connection and both have the same directories.
+func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
+	old, exists := o.img.Broker(req.BrokerID)
+	if !exists || old.IncarnationID == kafka.UUID(req.IncarnationID) || !o.c.sessionValid(o.now, req.BrokerID) {
+		return nil
+	}
+	if k := o.c.contacts[req.BrokerID]; k != nil && !k.lost.IsZero() && sameDirectories(old.Directories, req.LogDirs) {
+		return nil
+	}
+	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered", req.BrokerID)
+}
+
+func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
+	if len(old) == 0 || len(old) != len(now) {
+		return false
+	}
+	for _, dir := range now {
+		if !slices.Contains(old, kafka.UUID(dir)) {
+			return false
+		}
+	}
+	return true
+}
+
+func (o *op) checkDirectories(req *kmsg.BrokerRegistrationRequest) *Error {
+	if len(req.LogDirs) == 0 {
+		return errorf(ErrInvalidRegistration, "no log directories are given")
+	}
+	for i, dir := range req.LogDirs {
+		id := kafka.UUID(dir)
+		if id.Reserved() {
+			return errorf(ErrInvalidRegistration, "log directory id %s is reserved", id)
+		}
+		if slices.Contains(req.LogDirs[:i], dir) {
+			return errorf(ErrInvalidRegistration, "log directory %s is given twice", id)
+		}
+		for _, other := range o.img.Brokers().All() {
+			if other.ID != req.BrokerID && slices.Contains(other.Directories, id) {
+				return errorf(ErrInvalidRegistration, "log directory %s belongs to broker %d", id, other.ID)
+			}
+		}
+	}
+	return nil
+}
+
+func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
+	named := map[string]bool{}
+	for _, f := range req.Features {
+		named[f.Name] = true
+		if f.Name == metadata.FeatureKRaftVersion {
+			continue // stored in control records, not in the image
+		}
+		if level := o.img.Feature(f.Name); level < f.MinSupportedVersion || level > f.MaxSupportedVersion {
+			if f.Name == metadata.FeatureMetadataVersion && level == 0 {
+				continue
+			}
+			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker supports %d to %d", f.Name, level,
+				f.MinSupportedVersion, f.MaxSupportedVersion)
+		}
+	}
+	if !named[metadata.FeatureMetadataVersion] {
+		return errorf(ErrInvalidRegistration, "the broker did not specify its supported levels of %s",
+			metadata.FeatureMetadataVersion)
+	}
+	for name, level := range o.img.Features().All() {
+		// Ignore features that this controller does not support either: they were finalized, but unused, before a
+		// takeover from Apache Kafka.
+		if _, served := o.c.opt.Supported(name); level > 0 && !named[name] && served {
+			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker does not support it", name, level)
+		}
+	}
+	return nil
+}
+
+// UnregisterBroker removes a broker, alive or not; its replicas stay assigned.
+func (c *Controller) UnregisterBroker(at At, id int32) Result {
+	o := c.begin(at)
+	b, ok := o.img.Broker(id)
+	if !ok {
+		return failed(errorf(ErrBrokerIDNotRegistered, "broker %d is not registered", id))
+	}
+	o.leaveISRs(id, true)
+	o.add(&metadata.UnregisterBrokerRecord{BrokerID: id, BrokerEpoch: b.Epoch})
+	return o.result(false, nil)
+}
+
+// HeartbeatReply is the result of BrokerHeartbeat.
+type HeartbeatReply struct {
+	IsCaughtUp     bool
+	IsFenced       bool
+	ShouldShutDown bool
+	// Candidates has all replicas of the reported partitions that remain leaderless, grouped by partition.
+	Candidates []candidate.Report
+}
+
+// Heartbeat renews a broker's session and applies its requested state and log directory changes (KIP-631).
+func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
+	o := c.begin(at)
+	b, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch)
+	if err != nil {
+		return failed(err)
+	}
+	c.Touch(at.Now, req.BrokerID, req.BrokerEpoch)
+	k := c.contact(req.BrokerID)
+	k.offset = max(k.offset, req.CurrentMetadataOffset)
+	reply := HeartbeatReply{IsCaughtUp: req.CurrentMetadataOffset >= b.RegisteredAt}
+	before := len(o.recs)
+	o.nextState(b, k, req, &reply)
+	o.directoriesFailed(req)
+	o.directoriesCordoned(req)
+	o.relieveFullReplicas(b.ID)
+	if b.InControlledShutdown || req.WantShutdown {
+		if len(o.recs) > before {
+			k.shutdownOffset = at.Next + int64(len(o.recs))
+		}
+	}
+	reply.Candidates = o.electReported(k)
+	if reply.ShouldShutDown {
+		*k = contact{offset: -1} // end the session so that a restart can register immediately
+	}
+	// Not atomic, because the changes may exceed one batch. If only a prefix commits, the broker stays unfenced and its
+	// next heartbeat continues the work.
+	return o.result(false, reply)
+}
+
+// nextState moves a broker between fenced, unfenced and shutting down.
+func (o *op) nextState(
+	b *metadata.BrokerRegistration, k *contact, req *kmsg.BrokerHeartbeatRequest, reply *HeartbeatReply,
+) {
+	switch {
+	case b.Fenced && req.WantShutdown:
+		reply.IsFenced, reply.ShouldShutDown = true, true
+	case b.Fenced && !req.WantFence && reply.IsCaughtUp:
+		o.unfence(b)
+	case b.Fenced:
+		reply.IsFenced = true
+	case b.InControlledShutdown:
+		if !leadsAny(o.img, b.ID) && o.c.othersHaveSeen(b.ID, k.shutdownOffset) {
+			o.fence(b)
+			reply.IsFenced, reply.ShouldShutDown = true, true
+		}
+	case req.WantFence:
+		o.fence(b)
+		reply.IsFenced, reply.ShouldShutDown = true, req.WantShutdown
+	case req.WantShutdown && leadsAny(o.img, b.ID):
+		o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, InControlledShutdown: 1})
+		o.leaveISRs(b.ID, false)
+	case req.WantShutdown:
+		o.fence(b)
+		reply.IsFenced, reply.ShouldShutDown = true, true
+	}
+}
+
+// othersHaveSeen reports whether all other active brokers have applied the metadata log below end.
+func (c *Controller) othersHaveSeen(except int32, end int64) bool {
+	for _, b := range c.img.Brokers().All() {
+		if b.ID == except || !b.Active() {
+			continue
+		}
+		if k := c.contacts[b.ID]; k == nil || k.offset < end-1 {
+			return false
+		}
+	}
+	return true
+}
+
+func (o *op) fence(b *metadata.BrokerRegistration) {
+	o.leaveISRs(b.ID, false)
+	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, Fenced: 1})
+}
+
+func (o *op) unfence(b *metadata.BrokerRegistration) {
+	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, Fenced: -1})
+	o.takeLeaderless(b.ID)
+}
+
+// directoriesFailed removes a broker's offline directories from its registration, and their replicas from the ISRs
+// (KIP-858).
+func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
+	b, ok := o.img.Broker(req.BrokerID)
+	if !ok || o.img.MetadataVersion() < metadata.LevelDirectories || len(req.OfflineLogDirs) == 0 {
+		return
+	}
+	var left []kafka.UUID
+	failedDirs := map[kafka.UUID]bool{}
+	for _, dir := range b.Directories {
+		if slices.Contains(req.OfflineLogDirs, [16]byte(dir)) {
+			failedDirs[dir] = true
+		} else {
+			left = append(left, dir)
+		}
+	}
+	if len(failedDirs) == 0 {
+		return
+	}
+	var recs []metadata.Record
+	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
+		dir, ok := p.Directory(b.ID)
+		if !ok || !failedDirs[dir] || !slices.Contains(p.ISR, b.ID) {
+			return
+		}
+		change := o.change(topic, p, b.ID, noBroker)
+		change.isr = without(p.ISR, b.ID)
+		if rec := change.build(); rec != nil {
+			recs = append(recs, rec)
+		}
+	})
+	o.add(recs...)
+	// An empty list would mean "no change". A broker with no directories left exits anyway.
+	if len(left) > 0 {
+		o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, LogDirs: left})
+	}
+}
+
+func (o *op) directoriesCordoned(req *kmsg.BrokerHeartbeatRequest) {
+	b, ok := o.img.Broker(req.BrokerID)
+	if !ok || o.img.MetadataVersion() < metadata.LevelCordonedDirs || req.CordonedLogDirs == nil {
+		return
+	}
+	cordoned := make([]kafka.UUID, len(req.CordonedLogDirs))
+	for i, dir := range req.CordonedLogDirs {
+		cordoned[i] = dir
+	}
+	if b.CordonedDirectories != nil && len(cordoned) == len(b.CordonedDirectories) &&
+		!slices.ContainsFunc(cordoned, func(dir kafka.UUID) bool {
+			return !slices.Contains(b.CordonedDirectories, dir)
+		}) {
+		return
+	}
+	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, CordonedLogDirs: cordoned})
+}
+
+// AssignedReplica is the outcome for one replica's directory.
+type AssignedReplica struct {
+	Directory kafka.UUID
+	TopicID   kafka.UUID
+	Partition int32
+	Err       *Error
+}
+
+// AssignReplicasReply holds the AssignReplicasToDirs results in request order.
+type AssignReplicasReply struct{ Replicas []AssignedReplica }
+
+// AssignReplicasToDirs records the log directories of a broker's replicas (KIP-858). Assigning a replica to an offline
+// or LOST directory removes it from the ISR.
+func (c *Controller) AssignReplicasToDirs(at At, req *kmsg.AssignReplicasToDirsRequest) Result {
+	o := c.begin(at)
+	if o.img.MetadataVersion() < metadata.LevelDirectories {
+		return failed(errorf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelDirectories))
+	}
+	b, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch)
+	if err != nil {
+		return failed(err)
+	}
+	var reply AssignReplicasReply
+	for _, d := range req.Directories {
+		for _, t := range d.Topics {
+			for _, r := range t.Partitions {
+				out := AssignedReplica{Directory: d.ID, TopicID: t.TopicID, Partition: r.Partition}
+				out.Err = o.assignOne(b, out)
+				reply.Replicas = append(reply.Replicas, out)
+			}
+		}
+	}
+	return o.result(false, reply)
+}
+
+func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error {
+	topic, ok := o.img.TopicByID(r.TopicID)
+	if !ok {
+		return errorf(ErrUnknownTopicID, "no topic has id %s", r.TopicID)
+	}
+	p, ok := topic.Partition(r.Partition)
+	if !ok {
+		return errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
+	}
+	if !slices.Contains(p.Replicas, b.ID) {
+		return errorf(ErrNotLeaderOrFollower, "broker %d is not a replica of %s-%d", b.ID, topic.Name, r.Partition)
+	}
+	change := o.change(topic, p, noBroker, noBroker)
+	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost ||
+		ok && was != r.Directory && !b.DirectoryOnline(was) {
+		// The replica may have lost its data, so it must leave the ELR.
+		change.unclean, change.replaced = []int32{b.ID}, []int32{b.ID}
+		delete(o.c.departures[b.ID].partitions, change.key())
+	}
+	change.dirs[b.ID] = r.Directory
+	if !b.DirectoryOnline(r.Directory) {
+		change.isr = without(p.ISR, b.ID)
+	}
+	if rec := change.build(); rec != nil {
+		o.add(rec)
+	}
+	return nil
+}

@@ -1,0 +1,201 @@
+package controller
+
+import (
+	"crypto/sha256"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// Tokens store principals in Kafka's format, such as "User:alice".
+
+// userPrincipal is the only type of principal that may renew tokens.
+const userPrincipal = "User"
+
+// TokenReply holds a delegation token and its HMAC, which is its password (KIP-48). Times are Unix milliseconds.
+type TokenReply struct {
+	Token metadata.DelegationTokenRecord
+	HMAC  []byte
+}
+
+// tokenIndex finds a token by its HMAC. Any authenticated client can request that, so the cost must not grow with the
+// number of tokens. The keys are digests, so that the duration of a lookup reveals nothing about an HMAC.
+type tokenIndex struct {
+	secret string
+	ids    map[[sha256.Size]byte]string
+}
+
+func newTokenIndex(secret string) tokenIndex {
+	return tokenIndex{secret, map[[sha256.Size]byte]string{}}
+}
+
+func (x tokenIndex) key(id string) [sha256.Size]byte {
+	return sha256.Sum256((&metadata.DelegationTokenRecord{TokenID: id}).HMAC(x.secret))
+}
+
+func (x tokenIndex) rebuild(img *metadata.Image) {
+	clear(x.ids)
+	for id := range img.DelegationTokens().All() {
+		x.ids[x.key(id)] = id
+	}
+}
+
+func (x tokenIndex) replay(recs []metadata.Record) {
+	for _, rec := range recs {
+		switch rec := rec.(type) {
+		case *metadata.DelegationTokenRecord:
+			x.ids[x.key(rec.TokenID)] = rec.TokenID
+		case *metadata.RemoveDelegationTokenRecord:
+			delete(x.ids, x.key(rec.TokenID))
+		}
+	}
+}
+
+// tokenSecret returns delegation.token.secret.key, or an error if tokens are unavailable.
+func (o *op) tokenSecret() (string, *Error) {
+	secret := o.c.opt.Static.String("delegation.token.secret.key")
+	switch {
+	case secret == "":
+		return "", errorf(ErrTokenAuthDisabled, "delegation.token.secret.key is not set")
+	case o.img.MetadataVersion() < metadata.LevelDelegationTokens:
+		return "", errorf(ErrUnsupportedVersion, "delegation tokens need metadata.version %d",
+			metadata.LevelDelegationTokens)
+	}
+	return secret, nil
+}
+
+// lifetime returns the requested milliseconds capped by the named setting. Values <= 0 select the cap.
+func (o *op) lifetime(requested int64, setting string) time.Duration {
+	longest := o.c.opt.Static.Duration(setting)
+	if requested > 0 && requested < longest.Milliseconds() {
+		return time.Duration(requested) * time.Millisecond
+	}
+	return longest
+}
+
+// CreateDelegationToken creates a token for owner. The caller must have authorized requester.
+func (c *Controller) CreateDelegationToken(
+	at At, req *kmsg.CreateDelegationTokenRequest, owner, requester string,
+) Result {
+	o := c.begin(at)
+	secret, err := o.tokenSecret()
+	if err != nil {
+		return failed(err)
+	}
+	var renewers []string
+	for _, r := range req.Renewers {
+		if r.PrincipalType != userPrincipal {
+			return failed(errorf(ErrInvalidPrincipalType, "a renewer is a %s, not a %s", userPrincipal,
+				r.PrincipalType))
+		}
+		renewers = append(renewers, r.PrincipalType+":"+r.PrincipalName)
+	}
+	last := at.Now.Add(o.lifetime(req.MaxLifetimeMillis, "delegation.token.max.lifetime.ms"))
+	rec := &metadata.DelegationTokenRecord{
+		Owner: owner, Requester: requester, Renewers: renewers,
+		TokenID:        kafka.NewUUID(randomBytes{c.opt.Rand}).String(),
+		IssueTimestamp: at.Now.UnixMilli(), MaxTimestamp: last.UnixMilli(),
+		ExpirationTimestamp: min(last.UnixMilli(),
+			at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
+	}
+	o.add(rec)
+	return o.boundedToken(owner, TokenReply{*rec, rec.HMAC(secret)})
+}
+
+// findToken returns the unexpired token with the given HMAC, if principal is its owner or a renewer.
+func (o *op) findToken(given []byte, principal string) (*metadata.DelegationTokenRecord, *Error) {
+	if _, err := o.tokenSecret(); err != nil {
+		return nil, err
+	}
+	var found *metadata.DelegationTokenRecord
+	if id, ok := o.c.tokens.ids[sha256.Sum256(given)]; ok {
+		found, _ = o.img.DelegationTokens().Get(id)
+	}
+	now := o.now.UnixMilli()
+	switch {
+	case found == nil:
+		return nil, errorf(ErrTokenNotFound, "no token has this HMAC")
+	case principal != found.Owner && !slices.Contains(found.Renewers, principal):
+		return nil, errorf(ErrTokenOwnerMismatch, "%s is neither owner nor renewer of the token", principal)
+	case found.MaxTimestamp < now || found.ExpirationTimestamp < now:
+		return nil, errorf(ErrTokenExpired, "the token has expired")
+	}
+	return found, nil
+}
+
+// reissue rewrites a token with a new expiry time, capped at its MaxTimestamp.
+func (o *op) reissue(token *metadata.DelegationTokenRecord, expires time.Time) Result {
+	rec := *token
+	rec.ExpirationTimestamp = min(rec.MaxTimestamp, expires.UnixMilli())
+	o.add(&rec)
+	return o.result(true, TokenReply{Token: rec})
+}
+
+// RenewDelegationToken extends a token by the requested period, capped at delegation.token.expiry.time.ms.
+func (c *Controller) RenewDelegationToken(at At, req *kmsg.RenewDelegationTokenRequest, principal string) Result {
+	o := c.begin(at)
+	token, err := o.findToken(req.HMAC, principal)
+	if err != nil {
+		return failed(err)
+	}
+	return o.reissue(token, at.Now.Add(o.lifetime(req.RenewTimeMillis, "delegation.token.expiry.time.ms")))
+}
+
+// ExpireDelegationToken makes a token expire after the requested period, or immediately if that is negative.
+func (c *Controller) ExpireDelegationToken(at At, req *kmsg.ExpireDelegationTokenRequest, principal string) Result {
+	o := c.begin(at)
+	token, err := o.findToken(req.HMAC, principal)
+	if err != nil {
+		return failed(err)
+	}
+	if req.ExpiryPeriodMillis < 0 {
+		o.add(&metadata.RemoveDelegationTokenRecord{TokenID: token.TokenID})
+		ended := *token
+		ended.ExpirationTimestamp = at.Now.UnixMilli()
+		return o.result(true, TokenReply{Token: ended})
+	}
+	return o.reissue(token, at.Now.Add(saturate.Millis(req.ExpiryPeriodMillis)))
+}
+
+// expireTokens removes expired tokens and reports whether work remains.
+func (o *op) expireTokens() (more bool) {
+	now := o.now.UnixMilli()
+	var recs []metadata.Record
+	for id, rec := range o.img.DelegationTokens().All() {
+		if rec.MaxTimestamp >= now && rec.ExpirationTimestamp >= now {
+			continue
+		}
+		if len(recs) == recordsPerRun {
+			more = true
+			break
+		}
+		recs = append(recs, &metadata.RemoveDelegationTokenRecord{TokenID: id})
+	}
+	o.add(recs...)
+	return more
+}
+
+// DescribeDelegationTokens returns the tokens for which visible returns true, with their HMACs.
+func DescribeDelegationTokens(
+	image *metadata.Image, secret string, visible func(*metadata.DelegationTokenRecord) bool,
+) []TokenReply {
+	var out []TokenReply
+	for _, rec := range image.DelegationTokens().All() {
+		if visible(rec) {
+			out = append(out, TokenReply{*rec, rec.HMAC(secret)})
+		}
+	}
+	return out
+}
+
+// SplitPrincipal splits a principal such as "User:alice" into type and name.
+func SplitPrincipal(text string) (kind, name string) {
+	kind, name, _ = strings.Cut(text, ":")
+	return kind, name
+}

@@ -1,0 +1,462 @@
+package controller
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// errTooManyRecords aborts an oversized request early, so that it cannot stall the controller.
+var errTooManyRecords = errorf(ErrPolicyViolation,
+	"the request needs more than %d records, one for each topic, partition and setting: request fewer at a time, and add partitions afterwards",
+	MaxRecordsPerRequest)
+
+// CreatedTopic is the outcome for one topic.
+type CreatedTopic struct {
+	Name              string
+	TopicID           kafka.UUID
+	NumPartitions     int32
+	ReplicationFactor int16
+	// Configs lists the effective settings by name; it is nil with Err. It may be called from any goroutine, which
+	// keeps the most expensive part of a large request off the controller's.
+	Configs func() []config.Entry
+	Err     *Error
+}
+
+// CreateTopicsReply holds the CreateTopics results, with duplicate and reserved names last.
+type CreateTopicsReply struct {
+	Topics []CreatedTopic
+	// Users and ProducerIDsIssued are set only by RestoreTopics.
+	Users             []string
+	ProducerIDsIssued bool
+}
+
+// CreateTopics creates the valid topics in one atomic batch. The caller must remove unauthorized topics first.
+func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
+	return c.begin(at).createTopics(req, nil, CreateTopicsReply{})
+}
+
+// createTopics adds the results to reply. restored has the identities of the topics that do not get new ones.
+func (o *op) createTopics(
+	req *kmsg.CreateTopicsRequest, restored map[string]TopicIdentity, reply CreateTopicsReply,
+) Result {
+	var rejected []CreatedTopic
+	count, reported := map[string]int{}, map[string]bool{}
+	total := 0
+	for _, t := range req.Topics {
+		count[t.Topic]++
+		if n := max(int(t.NumPartitions), len(t.ReplicaAssignment)); n > 0 {
+			total += n
+		}
+	}
+	if total > MaxRecordsPerRequest {
+		return failed(errorf(ErrPolicyViolation,
+			"%d partitions in one request, at most %d are possible: request fewer at a time, and add partitions afterwards",
+			total, MaxRecordsPerRequest))
+	}
+	for i := range req.Topics {
+		t := &req.Topics[i]
+		switch {
+		case count[t.Topic] > 1:
+			if !reported[t.Topic] {
+				reported[t.Topic] = true
+				rejected = append(rejected, CreatedTopic{
+					Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1,
+					Err: errorf(ErrInvalidRequest, "the request names topic %s more than once", t.Topic),
+				})
+			}
+		case t.Topic == kafka.MetadataTopic:
+			rejected = append(rejected, CreatedTopic{
+				Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1,
+				Err: errorf(ErrInvalidRequest, "topic %s cannot be created", t.Topic),
+			})
+		default:
+			out, err := o.createOne(t, restored)
+			if err != nil {
+				out = CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: err}
+			}
+			reply.Topics = append(reply.Topics, out)
+		}
+		if len(o.recs) > MaxRecordsPerRequest {
+			return failed(errTooManyRecords)
+		}
+	}
+	reply.Topics = append(reply.Topics, rejected...)
+	if req.ValidateOnly {
+		o.recs = nil
+	}
+	if o.c.createsCoordinatorTopic(req) {
+		return o.result(true, reply)
+	}
+	return o.boundedResult(reply)
+}
+
+func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]TopicIdentity) (CreatedTopic, *Error) {
+	if err := o.checkName(t.Topic); err != nil {
+		return CreatedTopic{}, err
+	}
+	overrides, recs, err := o.newTopicConfigs(t)
+	if err != nil {
+		return CreatedTopic{}, err
+	}
+	partitions, err := o.planPartitions(t)
+	if err != nil {
+		return CreatedTopic{}, err
+	}
+	if err := o.charge(len(partitions)); err != nil {
+		return CreatedTopic{}, err
+	}
+	identity, ok := restored[t.Topic]
+	if !ok {
+		identity.ID = o.c.newTopicID()
+	} else if err := o.checkIdentity(identity); err != nil {
+		return CreatedTopic{}, err
+	}
+	id := identity.ID
+	o.noteMetricName(t.Topic)
+	o.add(&metadata.TopicRecord{Name: t.Topic, TopicID: id})
+	o.add(recs...)
+	if _, set := overrides["min.insync.replicas"]; set && o.img.ELREnabled() {
+		o.add(&metadata.ClearELRRecord{TopicName: t.Topic})
+	}
+	batch := make([]metadata.Record, 0, len(partitions))
+	for i, replicas := range partitions {
+		rec := o.newPartition(id, int32(i), replicas)
+		rec.LeaderEpoch = identity.LeaderEpoch
+		batch = append(batch, rec)
+	}
+	o.add(batch...)
+	c, img := o.c, o.c.img
+	return CreatedTopic{Name: t.Topic, TopicID: id, NumPartitions: int32(len(partitions)),
+		ReplicationFactor: int16(len(partitions[0])),
+		Configs:           func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
+}
+
+func (o *op) newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
+	overrides := map[string]string{}
+	var recs []metadata.Record
+	for _, cfg := range t.Configs {
+		if cfg.Value == nil {
+			return nil, nil, errorf(ErrInvalidConfig, "Null value not supported for topic configs: %s", cfg.Name)
+		}
+		overrides[cfg.Name] = *cfg.Value
+		recs = append(recs, &metadata.ConfigRecord{
+			ResourceType: metadata.ResourceTopic, ResourceName: t.Topic, Name: cfg.Name, Value: cfg.Value,
+		})
+	}
+	for name, value := range overrides {
+		if len(value) > maxConfigLength {
+			return nil, nil, errorf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
+		}
+	}
+	if err := cmp.Or(config.ValidateTopic(overrides), o.checkTiering(t.Topic, nil, overrides),
+		checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
+		return nil, nil, errorf(ErrInvalidConfig, "%v", err)
+	}
+	return overrides, recs, nil
+}
+
+func (o *op) checkName(name string) *Error {
+	if wrong := kafka.ValidTopicName(name); wrong != "" {
+		return errorf(ErrInvalidTopic, "%s", wrong)
+	}
+	if _, exists := o.img.Topic(name); exists {
+		return errorf(ErrTopicAlreadyExists, "Topic '%s' already exists.", name)
+	}
+	if !strings.ContainsAny(name, "._") {
+		return nil
+	}
+	// Metric names replace "." with "_", so topic names that differ only in those characters collide.
+	if o.metricNames == nil {
+		o.metricNames = map[string]string{}
+		for other := range o.img.Topics().All() {
+			o.noteMetricName(other)
+		}
+	}
+	if other, taken := o.metricNames[strings.ReplaceAll(name, ".", "_")]; taken {
+		return errorf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
+	}
+	return nil
+}
+
+// noteMetricName makes checkName aware of a topic.
+func (o *op) noteMetricName(topic string) {
+	if strings.ContainsAny(topic, "._") {
+		o.metricNames[strings.ReplaceAll(topic, ".", "_")] = topic
+	}
+}
+
+// planPartitions decides the replicas of a new topic's partitions.
+func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error) {
+	if len(t.ReplicaAssignment) > 0 {
+		return o.assignedPartitions(t)
+	}
+	partitions, factor := int(t.NumPartitions), int(t.ReplicationFactor)
+	if factor < -1 || factor == 0 {
+		return nil, errorf(ErrInvalidReplicationFactor,
+			"Replication factor must be larger than 0, or -1 to use the default value.")
+	}
+	if partitions < -1 || partitions == 0 {
+		return nil, errorf(ErrInvalidPartitions, "Number of partitions was set to an invalid non-positive value.")
+	}
+	if partitions == -1 {
+		partitions = o.c.opt.Static.Int("num.partitions")
+	}
+	if factor == -1 {
+		factor = o.c.opt.Static.Int("default.replication.factor")
+	}
+	return o.placeAll(partitions, factor)
+}
+
+func (o *op) placeAll(partitions, factor int) ([][]int32, *Error) {
+	p := newPlacer(o.placementCandidates(factor), o.c.opt.Rand)
+	if err := p.check(factor); err != nil {
+		return nil, err
+	}
+	out := make([][]int32, partitions)
+	for i := range out {
+		out[i] = p.place(factor)
+		if !slices.ContainsFunc(out[i], o.activeBroker) {
+			return nil, errorf(ErrInvalidReplicationFactor, "no replica chosen for partition %d is alive", i)
+		}
+	}
+	return out, nil
+}
+
+func (o *op) activeBroker(id int32) bool {
+	b, ok := o.img.Broker(id)
+	return ok && b.Active()
+}
+
+func (o *op) assignedPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error) {
+	if t.ReplicationFactor != -1 || t.NumPartitions != -1 {
+		return nil, errorf(ErrInvalidRequest,
+			"a manual assignment was given, but replication factor or partitions are not -1")
+	}
+	out := make([][]int32, len(t.ReplicaAssignment))
+	for _, a := range t.ReplicaAssignment {
+		if a.Partition < 0 || int(a.Partition) >= len(out) {
+			return nil, errorf(ErrInvalidReplicaAssignment, "partition numbers must be 0 to %d, %d is not", len(out)-1,
+				a.Partition)
+		}
+		if out[a.Partition] != nil {
+			return nil, errorf(ErrInvalidReplicaAssignment, "partition %d is assigned twice", a.Partition)
+		}
+		if err := o.checkAssignment(a.Replicas, len(t.ReplicaAssignment[0].Replicas)); err != nil {
+			return nil, err
+		}
+		out[a.Partition] = a.Replicas
+	}
+	return out, nil
+}
+
+func (o *op) checkAssignment(replicas []int32, factor int) *Error {
+	if len(replicas) == 0 {
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
+	}
+	for i, id := range replicas {
+		b, ok := o.img.Broker(id)
+		switch {
+		case !ok:
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
+		case b.AllCordoned():
+			return errorf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
+		case slices.Contains(replicas[:i], id):
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
+		}
+	}
+	if len(replicas) != factor {
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has %d replicas, others have %d", len(replicas),
+			factor)
+	}
+	if !slices.ContainsFunc(replicas, o.activeBroker) {
+		return errorf(ErrInvalidReplicaAssignment, "no assigned broker is alive")
+	}
+	return nil
+}
+
+// newPartition returns a new partition's record. Its active replicas form the ISR, and the first is leader.
+func (o *op) newPartition(topic kafka.UUID, id int32, replicas []int32) *metadata.PartitionRecord {
+	rec := &metadata.PartitionRecord{PartitionID: id, TopicID: topic, Replicas: replicas, Leader: metadata.NoLeader}
+	for _, r := range replicas {
+		if o.activeBroker(r) {
+			rec.ISR = append(rec.ISR, r)
+		}
+		if o.img.MetadataVersion() >= metadata.LevelDirectories {
+			rec.Directories = append(rec.Directories, o.directoryFor(r))
+		}
+	}
+	if len(rec.ISR) > 0 {
+		rec.Leader = rec.ISR[0]
+	}
+	return rec
+}
+
+// DeletedTopic is the result for one topic. Name is empty if the topic ID is unknown.
+type DeletedTopic struct {
+	Name    string
+	TopicID kafka.UUID
+	Err     *Error
+}
+
+// DeleteTopicsReply holds the DeleteTopics results.
+type DeleteTopicsReply struct{ Topics []DeletedTopic }
+
+// DeleteTopics deletes topics by name or ID. The caller must remove unauthorized topics first.
+func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
+	if !c.opt.Static.Bool("delete.topic.enable") {
+		return failed(errorf(ErrTopicDeletionDisabled, "delete.topic.enable is false"))
+	}
+	o := c.begin(at)
+	wanted := req.Topics
+	for _, name := range req.TopicNames {
+		wanted = append(wanted, kmsg.DeleteTopicsRequestTopic{Topic: new(name)})
+	}
+	names, ids := map[string]int{}, map[kafka.UUID]int{}
+	for _, t := range wanted {
+		if t.Topic != nil {
+			names[*t.Topic]++
+			if topic, ok := o.img.Topic(*t.Topic); ok {
+				ids[topic.ID]++
+			}
+		} else {
+			ids[t.TopicID]++
+		}
+	}
+	var reply DeleteTopicsReply
+	seen := map[DeletedTopic]bool{}
+	for _, t := range wanted {
+		out := DeletedTopic{TopicID: t.TopicID}
+		if t.Topic != nil {
+			out.Name = *t.Topic
+		}
+		if seen[out] {
+			continue
+		}
+		seen[out] = true
+		out = o.deleteOne(out, t.Topic != nil, names, ids)
+		reply.Topics = append(reply.Topics, out)
+	}
+	return o.result(true, reply)
+}
+
+func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids map[kafka.UUID]int) DeletedTopic {
+	hasID := out.TopicID != kafka.ZeroUUID
+	var topic *metadata.Topic
+	var ok bool
+	switch {
+	case byName == hasID:
+		out.Err = errorf(ErrInvalidRequest, "a topic is named either by name or by id")
+		return out
+	case byName:
+		if topic, ok = o.c.img.Topic(out.Name); !ok {
+			out.Err = errorf(ErrUnknownTopicOrPartition, "no topic %s", out.Name)
+		}
+	default:
+		if topic, ok = o.c.img.TopicByID(out.TopicID); !ok {
+			out.Err = errorf(ErrUnknownTopicID, "no topic has id %s", out.TopicID)
+		}
+	}
+	if names[out.Name] > 1 && byName || topic != nil && ids[topic.ID] > 1 || !byName && ids[out.TopicID] > 1 {
+		out.Err = errorf(ErrInvalidRequest, "the request names the topic more than once")
+	}
+	if topic != nil {
+		out.Name, out.TopicID = topic.Name, topic.ID
+	}
+	if out.Err == nil {
+		out.Err = o.charge(topic.NumPartitions())
+	}
+	if out.Err == nil {
+		o.add(&metadata.RemoveTopicRecord{TopicID: topic.ID})
+	}
+	return out
+}
+
+// GrownTopic is the CreatePartitions result for one topic.
+type GrownTopic struct {
+	Name string
+	Err  *Error
+}
+
+// CreatePartitionsReply holds the CreatePartitions results, with duplicate names last.
+type CreatePartitionsReply struct{ Topics []GrownTopic }
+
+// CreatePartitions adds partitions to topics.
+func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) Result {
+	o := c.begin(at)
+	count := map[string]int{}
+	for _, t := range req.Topics {
+		count[t.Topic]++
+	}
+	var reply CreatePartitionsReply
+	for name, n := range count {
+		if n > 1 {
+			reply.Topics = append(reply.Topics, GrownTopic{
+				name, errorf(ErrInvalidRequest, "the request names topic %s more than once", name),
+			})
+		}
+	}
+	slices.SortFunc(reply.Topics, func(a, b GrownTopic) int { return strings.Compare(a.Name, b.Name) })
+	var done []GrownTopic
+	for i := range req.Topics {
+		if t := &req.Topics[i]; count[t.Topic] == 1 {
+			done = append(done, GrownTopic{t.Topic, o.growOne(t)})
+		}
+		if len(o.recs) > MaxRecordsPerRequest {
+			return failed(errTooManyRecords)
+		}
+	}
+	reply.Topics = append(done, reply.Topics...)
+	if req.ValidateOnly {
+		o.recs = nil
+	}
+	return o.boundedResult(reply)
+}
+
+func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
+	topic, ok := o.img.Topic(t.Topic)
+	if !ok {
+		return errorf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
+	}
+	now := topic.NumPartitions()
+	more := int(t.Count) - now
+	switch {
+	case more <= 0:
+		return errorf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, now, t.Count)
+	case more > MaxRecordsPerRequest:
+		return errorf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
+	case t.Assignment != nil && len(t.Assignment) != more:
+		return errorf(ErrInvalidReplicaAssignment, "%d partitions are to be added, but %d assignments are given", more,
+			len(t.Assignment))
+	}
+	if err := o.charge(more); err != nil {
+		return err
+	}
+	first, _ := topic.Partition(0)
+	factor := len(first.Replicas)
+	placed := make([][]int32, 0, more)
+	for _, a := range t.Assignment {
+		if err := o.checkAssignment(a.Replicas, factor); err != nil {
+			return err
+		}
+		placed = append(placed, a.Replicas)
+	}
+	if len(placed) == 0 {
+		var err *Error
+		if placed, err = o.placeAll(more, factor); err != nil {
+			return err
+		}
+	}
+	recs := make([]metadata.Record, 0, more)
+	for i, replicas := range placed {
+		recs = append(recs, o.newPartition(topic.ID, int32(now+i), replicas))
+	}
+	o.add(recs...)
+	return nil
+}

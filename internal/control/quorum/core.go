@@ -1,0 +1,445 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.etcd.io/raft/v3"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// Core is one voter and its controller, with time and network injected. Host drives it in production, and the simulator
+// in tests.
+//
+// One goroutine calls Begin, and then Turn after every input and no later than Deadline. After any error the storage
+// cannot be trusted, and the caller must call Abandon and Close. Admit, Status, Committed, Fetch and FetchSnapshot are
+// safe for concurrent use.
+type Core struct {
+	o         Options
+	log       *slog.Logger
+	board     *statusBoard
+	observers *observers
+
+	full         atomic.Bool  // blocked on a full disk
+	kraftVersion atomic.Int32 // in the latest snapshot
+
+	node        *node
+	machine     *machine
+	snapshotter *snapshotter
+	mirror      metadata.QuorumState // last content written to quorum-state
+	// nextTick is the time of the next raft tick.
+	nextTick time.Time
+	// Time of the next early campaign and number of attempts left; see scheduleCampaign.
+	nextCampaign  time.Time
+	campaignsLeft int
+	served        bool                  // this node has been active or has followed a leader
+	change        *memberChange         // pending voter change, or nil
+	extraPeers    map[uint64]Voter      // peers seen before the voter set was known, by raft ID
+	voterTimes    map[uint64]voterTimes // other voters' activity in this term, by raft ID
+	successors    map[uint64]successor  // by the raft id of the voter that each may replace
+	rejections    map[uint64]int        // by raft ID; see checkForRollback
+	ticks         uint64                // raft ticks since the start
+}
+
+// Request is a pending Host.Do call.
+type Request struct {
+	// Run computes the records and reply; see Host.Do.
+	Run func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error)
+	// Done is called once with the result, on the goroutine that owns the Core.
+	Done func(reply any, err error)
+}
+
+// OpenCore recovers the voter's state, log and latest snapshot. The Core is idle until Begin.
+func OpenCore(o Options) (*Core, error) {
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	if o.Logger == nil {
+		o.Logger = slog.Default()
+	}
+	if o.ErrorCode == nil {
+		o.ErrorCode = func(error) int16 { return -1 }
+	}
+	if o.Background == nil {
+		o.Background = func(work func()) { go work() }
+	}
+	o.Config = o.Config.complete()
+	lc := log.DefaultConfig()
+	lc.SegmentBytes, lc.SegmentMs = o.Config.SegmentBytes, o.Config.SegmentMs
+	lc.Cleanup, lc.MaxMessageBytes = log.CleanupNone, math.MaxInt32
+	dir := partitionDir(o.Dir)
+	store, err := openStorage(storageOptions{
+		fs: o.FS, dir: dir, self: o.Identity, logConfig: lc, now: o.Now, logger: o.Logger,
+	})
+	if err != nil {
+		return nil, err
+	}
+	c, err := newCore(o, store, dir)
+	if err != nil {
+		return nil, errors.Join(err, store.log.Close())
+	}
+	return c, nil
+}
+
+func newCore(o Options, store *storage, dir string) (*Core, error) {
+	n, err := newNode(store, nodeConfig{
+		electionTicks: ticksPerElection, heartbeatTicks: 1, maxMessage: 1 << 20, logger: o.Logger,
+	})
+	if err != nil {
+		return nil, err
+	}
+	c := &Core{
+		o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{},
+		voterTimes: map[uint64]voterTimes{}, rejections: map[uint64]int{},
+	}
+	c.successors = map[uint64]successor{}
+	store.waitForDiskSpace, store.onDiskSpace = c.waitForDiskSpace, func() { c.full.Store(false) }
+	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background,
+		o.Logger); err != nil {
+		return nil, err
+	}
+	c.readKRaftVersion()
+	o.Controller.KRaftVersion = int16(c.kraftVersion.Load())
+	bootstrap, err := ReadBootstrap(o.FS, o.Dir)
+	if err != nil {
+		return nil, err
+	}
+	c.machine = newMachine(controller.New(o.Controller), n, bootstrap, o.Logger)
+	if err := c.machine.load(o.FS, dir, store.state.snapshot); err != nil {
+		return nil, err
+	}
+	c.board = newStatusBoard(Status{
+		LeaderID: -1, LeaderEpoch: int32(n.term), HighWatermark: -1, Voters: c.endpoints(n.voters),
+		snapshots: c.snapshotter.list,
+	})
+	c.observers = &observers{
+		clusterID: o.Identity.ClusterID, nodeID: o.Identity.NodeID, fs: o.FS, dir: dir, log: store.log, board: c.board,
+		now: o.Now, code: o.ErrorCode, seen: map[observerKey]observer{},
+	}
+	return c, nil
+}
+
+// Begin starts participating in the quorum. A sole voter is leader when it returns.
+func (c *Core) Begin() error {
+	if err := c.settle(); err != nil {
+		return err
+	}
+	if c.node.alone() {
+		if err := c.node.campaign(); err != nil {
+			return err
+		}
+	} else {
+		// Campaigning early is safe: if a leader exists, its followers reject the pre-vote.
+		c.scheduleCampaign()
+	}
+	c.nextTick = c.o.Now().Add(c.tickInterval())
+	return c.settle()
+}
+
+func (c *Core) tickInterval() time.Duration { return c.o.Config.ElectionTimeout / ticksPerElection }
+
+// Turn runs one event loop iteration: it ticks raft if due, drains it (persist, send, apply), proposes the requests and
+// drains again. All proposals of a call share one write and fsync.
+func (c *Core) Turn(requests []*Request) error {
+	now := c.o.Now()
+	if !now.Before(c.nextTick) {
+		c.nextTick = now.Add(c.tickInterval())
+		c.ticks++
+		if err := c.node.tick(); err != nil {
+			return err
+		}
+	}
+	if err := c.maybeCampaign(now); err != nil {
+		return err
+	}
+	if err := c.settle(); err != nil {
+		return err
+	}
+	if err := c.propose(now, requests); err != nil {
+		return err
+	}
+	if err := c.maintain(now); err != nil {
+		return err
+	}
+	return c.settle()
+}
+
+// Deadline returns when Turn must next be called if there is no input.
+func (c *Core) Deadline() time.Time {
+	next := c.nextTick
+	if at, ok := c.machine.nextDeadline(); ok && at.Before(next) {
+		next = at
+	}
+	if c.campaignsLeft > 0 && c.nextCampaign.Before(next) {
+		next = c.nextCampaign
+	}
+	return next
+}
+
+// Abandon fails all pending requests and publishes an inactive status.
+func (c *Core) Abandon() {
+	c.machine.abandon()
+	c.abandonChange()
+	c.board.update(func(s *Status) { s.closing, s.Active = true, false })
+}
+
+// Close waits for any snapshot write and closes the log. err is the failure that stopped the Core, or nil on a clean
+// shutdown.
+func (c *Core) Close(err error) error {
+	c.snapshotter.wait()
+	if err == nil {
+		return c.node.store.close()
+	}
+	return errors.Join(err, c.node.store.log.Close())
+}
+
+// Status returns the current quorum status.
+func (c *Core) Status() *Status { return c.board.get() }
+
+// Log returns the metadata log, for reading only.
+func (c *Core) Log() *log.Log { return c.node.store.log }
+
+// Committed returns the latest committed image.
+func (c *Core) Committed() *metadata.Image { return c.machine.image.Load() }
+
+// Fetch handles an observer's Fetch received on the named listener.
+func (c *Core) Fetch(ctx context.Context, req *kmsg.FetchRequest, listener string) *kmsg.FetchResponse {
+	return c.observers.fetch(ctx, req, listener)
+}
+
+// FetchSnapshot handles a FetchSnapshot received on the named listener.
+func (c *Core) FetchSnapshot(req *kmsg.FetchSnapshotRequest, listener string) *kmsg.FetchSnapshotResponse {
+	return c.observers.fetchSnapshot(req, listener)
+}
+
+// setEndpoints sets this node's controller endpoints.
+func (c *Core) setEndpoints(endpoints []metadata.VoterEndpoint) {
+	c.o.Endpoints = endpoints
+	c.board.update(func(s *Status) { s.Voters = c.endpoints(c.node.voters) })
+}
+
+// waitForDiskSpace blocks the voter for one retry interval on a full disk and reports whether to retry. During startup
+// it returns false, so that startup fails.
+func (c *Core) waitForDiskSpace() bool {
+	if !c.served || c.o.Pause == nil {
+		return false
+	}
+	if !c.full.Swap(true) && c.o.OnDiskFull != nil {
+		c.o.OnDiskFull()
+	}
+	return c.o.Pause(diskFullRetryInterval)
+}
+
+// diskFullRetryInterval is the delay between write attempts on a full disk.
+const diskFullRetryInterval = 100 * time.Millisecond
+
+// campaignStagger separates the voters' early campaigns; campaignTries limits each voter's attempts.
+const (
+	campaignStagger = 50 * time.Millisecond
+	campaignTries   = 20
+)
+
+// scheduleCampaign schedules a campaign ahead of the election timeout, at startup or when the leader's process has
+// exited. Voters are staggered by node ID.
+func (c *Core) scheduleCampaign() {
+	rank := 0
+	if len(c.node.voters) == 0 {
+		return // not a voter yet
+	}
+	for _, v := range c.node.voters {
+		if v.VoterID < c.o.Identity.NodeID && raftIDOf(v) != c.node.leader {
+			rank++
+		}
+	}
+	c.nextCampaign, c.campaignsLeft = c.o.Now().Add(time.Duration(rank+1)*campaignStagger), campaignTries
+}
+
+// maybeCampaign starts a scheduled early campaign if it is due and no leader is known.
+func (c *Core) maybeCampaign(now time.Time) error {
+	if c.campaignsLeft == 0 || now.Before(c.nextCampaign) {
+		return nil
+	}
+	c.campaignsLeft--
+	if c.node.leader != 0 {
+		c.campaignsLeft = 0
+		return nil
+	}
+	c.nextCampaign = now.Add(time.Duration(len(c.node.voters)) * campaignStagger)
+	if c.node.role != raft.StateFollower && c.node.role != raft.StatePreCandidate {
+		return nil
+	}
+	return c.node.campaign()
+}
+
+// propose runs the requests and due timer tasks, and appends their records.
+func (c *Core) propose(now time.Time, requests []*Request) error {
+	if !c.machine.active {
+		for _, r := range requests {
+			r.Done(nil, ErrNotController)
+		}
+		return nil
+	}
+	if err := c.machine.handle(requests, now); err != nil {
+		return err
+	}
+	if err := c.machine.tick(now); err != nil {
+		return err
+	}
+	if err := c.machine.confirmReads(); err != nil {
+		return err
+	}
+	return c.settle()
+}
+
+// settle drains raft and updates the controller and the published status.
+func (c *Core) settle() error {
+	for {
+		err := c.node.drain(readyHandlers{
+			send: c.send, restored: c.restored, stateChanged: c.machine.resignIfDeposed, applied: c.applied,
+			confirmed: c.machine.confirmed,
+		})
+		if err != nil {
+			return err
+		}
+		if err := c.machine.verify(); err != nil {
+			return err
+		}
+		changed := c.noteLeaderChange()
+		activated, err := c.machine.activate(c.o.Now())
+		if err != nil {
+			return err
+		}
+		c.publish(changed)
+		if !activated && !c.node.raft.HasReady() {
+			break
+		}
+	}
+	return c.writeMirror()
+}
+
+// noteLeaderChange resets per-term state if the leader or epoch changed, and reports whether it did.
+func (c *Core) noteLeaderChange() (changed bool) {
+	s := c.board.get()
+	leaderID := c.leaderID()
+	if s.LeaderID == leaderID && s.LeaderEpoch == int32(c.node.term) && s.Leading == c.node.leading() {
+		return false
+	}
+	c.observers.forget()
+	clear(c.voterTimes)
+	clear(c.successors)
+	clear(c.rejections)
+	c.abandonChange()
+	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0,
+		"fromLeader", s.LeaderID,
+		"toLeader", leaderID, "fromEpoch", s.LeaderEpoch, "toEpoch", c.node.term,
+		"endOffset", c.node.store.runs.nextOffs, "cause", c.node.role.String())
+	return true
+}
+
+// leaderID returns the leader's node ID, or -1 if unknown.
+func (c *Core) leaderID() int32 {
+	if c.node.leader == 0 {
+		return -1
+	}
+	for _, v := range c.node.voters {
+		if raftIDOf(v) == c.node.leader {
+			return v.VoterID
+		}
+	}
+	return -1
+}
+
+// publish updates the Status if it has changed.
+func (c *Core) publish(changed bool) {
+	s := c.board.get()
+	// A new leader does not know the high watermark until it commits an entry of its own term.
+	hw := int64(-1)
+	if c.machine.known() {
+		hw = c.node.applied.EndOffset
+	}
+	if !changed && s.HighWatermark == hw && s.Active == c.machine.serving() && s.Voting == c.node.voting() {
+		return
+	}
+	if hw >= 0 {
+		c.node.store.setHighWatermark(hw)
+	}
+	c.served = c.served || c.machine.serving() || c.leaderID() >= 0 && !c.node.leading()
+	c.board.update(func(s *Status) {
+		s.LeaderID, s.LeaderEpoch, s.Leading = c.leaderID(), int32(c.node.term), c.node.leading()
+		s.HighWatermark, s.Active, s.Voting = hw, c.machine.serving(), c.node.voting()
+		s.Voters, s.snapshots = c.endpoints(c.node.voters), c.snapshotter.list
+	})
+}
+
+// writeMirror updates the quorum-state file with raft's term, vote and leader.
+func (c *Core) writeMirror() error {
+	q := metadata.QuorumState{LeaderID: c.leaderID(), LeaderEpoch: int32(c.node.term), VotedID: -1}
+	for _, v := range c.node.voters {
+		q.CurrentVoters = append(q.CurrentVoters, v.VoterID)
+		if raftIDOf(v) == c.node.vote {
+			q.VotedID = v.VoterID
+		}
+	}
+	if q.LeaderID == c.mirror.LeaderID && q.LeaderEpoch == c.mirror.LeaderEpoch && q.VotedID == c.mirror.VotedID &&
+		len(q.CurrentVoters) == len(c.mirror.CurrentVoters) {
+		return nil
+	}
+	if err := writeQuorumState(c.o.FS, c.node.store.dir, q); err != nil && !log.IsFull(err) {
+		return err
+	} else if err == nil {
+		c.mirror = q
+	}
+	return nil
+}
+
+// applied handles a committed entry.
+func (c *Core) applied(e committed) error {
+	c.snapshotter.grew(len(e.Batch))
+	if c.changed(e.Entry) && c.node.leading() {
+		if err := c.machine.reconfirmReads(); err != nil {
+			return err
+		}
+	}
+	return c.machine.apply(e)
+}
+
+// restored loads a snapshot installed from the leader.
+func (c *Core) restored(at position) error {
+	if err := c.snapshotter.reload(c.o.Now()); err != nil {
+		return err
+	}
+	if err := c.machine.load(c.o.FS, c.node.store.dir, at); err != nil {
+		return fmt.Errorf("snapshot from the leader: %w", err)
+	}
+	c.readKRaftVersion()
+	return nil
+}
+
+func (c *Core) readKRaftVersion() {
+	for _, rec := range c.snapshotter.head {
+		if version, ok := rec.(*metadata.KRaftVersion); ok {
+			c.kraftVersion.Store(int32(version.KRaftVersion))
+		}
+	}
+}
+
+// endpoints returns a copy of voters with this node's current endpoints.
+func (c *Core) endpoints(voters []Voter) []Voter {
+	out := append([]Voter(nil), voters...)
+	for i := range out {
+		if out[i].VoterID == c.o.Identity.NodeID && len(c.o.Endpoints) > 0 {
+			out[i].Endpoints = c.o.Endpoints
+		}
+	}
+	return out
+}

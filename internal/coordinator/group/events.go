@@ -1,0 +1,205 @@
+package group
+
+import (
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// This file builds the events of a shard. Nothing here affects responses or records.
+
+// departure describes why a member left its group.
+type departure struct {
+	reason  ledger.Reason
+	cause   string
+	stalled time.Duration // longest time that the member may have held partitions without consuming
+	// sinceCommit is the time since the last commit of a member that requested to leave, in ms; nil if there was none.
+	// Most clients give no reason when they leave after a slow poll, so this is the evidence for it.
+	sinceCommit *int64
+}
+
+// lastCommit adds the time of the member's last commit, which is zero if there was none.
+func (d departure) lastCommit(at, now time.Time) departure {
+	if !at.IsZero() {
+		d.sinceCommit = new(max(0, now.Sub(at).Milliseconds()))
+	}
+	return d
+}
+
+// pollTimeoutReasons are the LeaveGroup reasons (KIP-800) with which the Java client and Stele's consumer report that
+// max.poll.interval.ms expired. Applications can send any other text.
+var pollTimeoutReasons = []string{
+	"consumer poll timeout has expired.",
+	"the program did not poll within max.poll.interval.ms",
+}
+
+// leaveRequested returns the departure of a member that requested to leave.
+func leaveRequested(clientReason *string) departure {
+	d := departure{reason: ledger.LeaveRequested, cause: withReason(ledger.LeaveRequested, clientReason)}
+	if slices.Contains(pollTimeoutReasons, deref(clientReason)) {
+		d.reason = ledger.PollTimeout
+	}
+	return d
+}
+
+func removedByAdmin(clientReason *string) departure {
+	return departure{reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, clientReason)}
+}
+
+func sessionExpired(timeout time.Duration) departure {
+	const cause = "no heartbeat within its session timeout of %v: the process died, paused or lost its connection"
+	return departure{reason: ledger.SessionTimeout, cause: fmt.Sprintf(cause, timeout), stalled: timeout}
+}
+
+func rebalanceTimedOut(action string, timeout time.Duration) departure {
+	const cause = "it did not %s within the rebalance timeout (max.poll.interval.ms) of %v"
+	return departure{reason: ledger.PollTimeout, cause: fmt.Sprintf(cause, action, timeout), stalled: timeout}
+}
+
+func missedRebalance(timeout time.Duration) departure {
+	return rebalanceTimedOut("take part in a rebalance", timeout)
+}
+
+// withReason describes a reason and appends the client's text, truncated to the length that KIP-800 allows.
+func withReason(reason ledger.Reason, clientReason *string) string {
+	if deref(clientReason) == "" {
+		return reason.Description()
+	}
+	return fmt.Sprintf("%s; client reason: %.255s", reason.Description(), *clientReason)
+}
+
+func noteJoined(fx *Effects, group, member string, client RequestContext, reason ledger.Reason) {
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: group, Reason: reason, Actor: ledger.Client(client.ClientID, client.ClientHost),
+		Info: ledger.JoinInfo{Member: member},
+	})
+}
+
+func noteLeft(fx *Effects, group, member, actor string, pollInterval time.Duration, why departure) {
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: group, Reason: why.reason, Cause: why.cause, Actor: actor,
+		Info: ledger.LeaveInfo{
+			Member: member, MaxPollIntervalMs: pollInterval.Milliseconds(), SinceCommitMs: why.sinceCommit,
+			Stalled: why.stalled,
+		},
+	})
+}
+
+func (m *member) actor() string { return ledger.Client(m.clientID, m.clientHost) }
+
+// rebalanceTrigger holds the start time and the first trigger of a classic rebalance in progress.
+type rebalanceTrigger struct {
+	began        time.Time
+	reason       ledger.Reason
+	cause, actor string
+}
+
+func (r *rebalanceTrigger) setOnce(reason ledger.Reason, clientReason *string, actor string) {
+	if r.reason == "" {
+		r.reason, r.cause, r.actor = reason, withReason(reason, clientReason), actor
+	}
+}
+
+// noteRebalanced emits the event of a rebalance after which the group is Stable or Empty.
+func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
+	g.rebalance.setOnce(ledger.CoordinatorDecision, nil, "")
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: g.id, Reason: g.rebalance.reason, Cause: g.rebalance.cause, Actor: g.rebalance.actor,
+		Info: ledger.RebalanceInfo{
+			Generation: g.generation, Members: new(len(g.members)),
+			TookMs: new(now.Sub(g.rebalance.began).Milliseconds()),
+			Eager:  deref(g.protocol) != "cooperative-sticky", // KIP-429
+		},
+	})
+	g.rebalance = rebalanceTrigger{}
+}
+
+// noteGroupEpoch emits the event of a KIP-848 rebalance.
+func noteGroupEpoch(fx *Effects, group string, epoch int32, reason ledger.Reason, actor string) {
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: group, Reason: reason, Actor: actor, Info: ledger.RebalanceInfo{GroupEpoch: epoch},
+	})
+}
+
+// noteRaised emits the event of a heartbeat that raised the group epoch.
+func (b *heartbeatUpdate) noteRaised() {
+	reason, actor := ledger.SubscriptionChanged, ledger.Client(b.client.ClientID, b.client.ClientHost)
+	if b.known == nil {
+		reason = ledger.NewMember
+	} else if !b.changed && deref(b.known.Assignor) == deref(b.member.Assignor) {
+		reason, actor = ledger.MetadataChanged, ""
+	}
+	noteGroupEpoch(b.fx, b.g.id, b.epoch, reason, actor)
+}
+
+// epochlessEvery is the interval, in milliseconds, between events for a partition whose commits have no leader epoch.
+const epochlessEvery = int64(time.Hour / time.Millisecond)
+
+// reminderDue reports whether an epochless-commit event is due between two commits. Each partition has its own phase,
+// to spread the events over the hour.
+func reminderDue(group string, tp kafka.TopicPartition, before, now int64) bool {
+	phase := int64(crc32.ChecksumIEEE([]byte(group+tp.Topic))) + int64(tp.Partition)*61_000
+	return (before+phase)/epochlessEvery != (now+phase)/epochlessEvery
+}
+
+// noteCommit emits events for a commit that moves back or has no leader epoch.
+func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v *OffsetCommitValue) {
+	old, had := s.replicated.offset(c.group, tp)
+	emit := func(reason ledger.Reason, info ledger.Payload) {
+		fx.Notes = append(fx.Notes, ledger.Entry{
+			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c),
+			Info: info,
+		})
+	}
+	if had && v.Offset < old.Offset {
+		emit(ledger.LowerCommit, ledger.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
+	}
+	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 ||
+		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
+		emit(ledger.CommitWithoutEpoch, ledger.EpochlessCommitInfo{Offset: v.Offset})
+	}
+}
+
+// commitTime returns where the time of a member's last commit is kept, or nil if the member is unknown.
+func (s *Shard) commitTime(group, member string) *time.Time {
+	if g := s.soft.groups[group]; g != nil && g.byID[member] != nil {
+		return &g.byID[member].committedAt
+	}
+	if g := s.soft.consumers[group]; g != nil && g.timers[member] != nil {
+		return &g.timers[member].committedAt
+	}
+	if g := s.soft.streams[group]; g != nil && g.members[member] != nil {
+		return &g.members[member].committedAt
+	}
+	return nil
+}
+
+func (s *Shard) actorOf(c committer) string {
+	if g := s.soft.groups[c.group]; g != nil && g.byID[c.memberID] != nil {
+		return g.byID[c.memberID].actor()
+	}
+	if m, ok := s.replicated.consumers[c.group].member(c.memberID); ok {
+		return ledger.Client(m.ClientID, m.ClientHost)
+	}
+	if g := s.replicated.streams[c.group]; g != nil {
+		if m, ok := g.members.Get(c.memberID); ok {
+			return ledger.Client(m.ClientID, m.ClientHost)
+		}
+	}
+	return "a client that is not a member"
+}
+
+// removeOffset writes an offset's tombstone, and an event that preserves its value.
+func (s *Shard) removeOffset(fx *Effects, group string, tp kafka.TopicPartition, reason ledger.Reason, cause string) {
+	if old, ok := s.replicated.offset(group, tp); ok {
+		fx.Notes = append(fx.Notes, ledger.Entry{
+			Group: group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Cause: cause,
+			Info: ledger.OffsetRemovedInfo{Offset: old.Offset},
+		})
+	}
+	fx.Append(offsetTombstone(group, tp))
+}

@@ -1,0 +1,402 @@
+package group
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// A committer is the group identity that a commit request claims.
+type committer struct {
+	group         string
+	generation    int32
+	memberID      string
+	instanceID    *string
+	transactional bool
+	version       int16
+	partitions    []kmsg.OffsetCommitRequestTopic
+	// unknownGroup is the error for an unknown group in this request version.
+	unknownGroup error
+}
+
+// OffsetCommit handles an OffsetCommit request. The caller must have removed unknown and unauthorized topics, and
+// filled in topic names and ids.
+func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, req *kmsg.OffsetCommitRequest) Effects {
+	var fx Effects
+	c := committer{
+		req.Group, req.Generation, req.MemberID, req.InstanceID, false, req.Version, req.Topics, ErrIllegalGeneration,
+	}
+	if req.Version >= 9 {
+		c.unknownGroup = ErrGroupIDNotFound
+	}
+	expires := int64(-1)
+	if req.RetentionTimeMillis >= 0 && req.Version >= 2 && req.Version <= 4 {
+		expires = saturate.Add(now.UnixMilli(), req.RetentionTimeMillis)
+	}
+	fx.ReplyAfterCommit(to, s.store(now, &fx, c, expires, req.Topics))
+	return fx
+}
+
+// TxnOffsetCommit stores offsets in a transaction, once the transaction itself has been checked. The records
+// are one transactional batch of the producer; they become visible with its commit marker.
+func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, req *kmsg.TxnOffsetCommitRequest) Effects {
+	fx := Effects{ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, HasProducer: true}
+	c := committer{
+		req.Group, req.Generation, req.MemberID, req.InstanceID, true, req.Version, nil, ErrIllegalGeneration,
+	}
+	if req.Version >= 6 {
+		c.unknownGroup = ErrGroupIDNotFound
+	}
+	topics := make([]kmsg.OffsetCommitRequestTopic, len(req.Topics))
+	for i, t := range req.Topics {
+		topics[i] = kmsg.OffsetCommitRequestTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for _, p := range t.Partitions {
+			topics[i].Partitions = append(topics[i].Partitions, kmsg.OffsetCommitRequestTopicPartition{
+				Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
+			})
+		}
+	}
+	c.partitions = topics
+	reply := s.store(now, &fx, c, -1, topics)
+	if fx.Records == nil {
+		fx = Effects{} // nothing to write in the transaction
+	}
+	fx.ReplyAfterCommit(to, reply)
+	return fx
+}
+
+// store validates a commit and writes an offset for each accepted partition.
+func (s *Shard) store(
+	now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic,
+) *CommitReply {
+	groupErr := s.checkCommitter(now, c)
+	if at := s.commitTime(c.group, c.memberID); at != nil && groupErr == nil {
+		*at = now
+	}
+	// Each existing group has a share of the memory's reserve; groups that a commit would create have one in common.
+	client := ""
+	if c.generation >= 0 || s.replicated.hasOffsets(c.group) {
+		client = c.group
+	}
+	adds := int64(0) // bytes added by this commit
+	reply := &CommitReply{Topics: make([]CommittedTopic, len(topics))}
+	for i, t := range topics {
+		results := make([]PartitionResult, len(t.Partitions))
+		for k, p := range t.Partitions {
+			metadata := deref(p.Metadata)
+			err := groupErr
+			if err == nil && utf16Len(metadata) > max(s.config.OffsetMetadataMaxBytes, 0) {
+				err = ErrOffsetMetadataTooLarge
+			}
+			value := &OffsetCommitValue{
+				Offset:          p.Offset,
+				LeaderEpoch:     p.LeaderEpoch,
+				Metadata:        metadata,
+				CommitTimestamp: now.UnixMilli(),
+				ExpireTimestamp: expires,
+				TopicID:         t.TopicID,
+			}
+			if err == nil {
+				more := offsetBytes(c.group, t.Topic, value)
+				// A pending offset is held in addition to the stored one.
+				if old, ok := s.replicated.offset(c.group,
+					kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}); ok && !c.transactional {
+					more -= offsetBytes(c.group, t.Topic, old.OffsetCommitValue)
+				}
+				if adds += max(more, 0); more > 0 && !s.held.Admits(client, adds) {
+					err = ErrInvalidCommitOffsetSize
+				}
+			}
+			results[k] = PartitionResult{p.Partition, err}
+			if err != nil {
+				continue
+			}
+			s.noteCommit(fx, c, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}, value)
+			fx.Append(&OffsetCommitRecord{Group: c.group, Topic: t.Topic, Partition: p.Partition, Value: value})
+		}
+		reply.Topics[i] = CommittedTopic{t.Topic, t.TopicID, results}
+	}
+	return reply
+}
+
+// utf16Len is the length of a Java string with these characters.
+func utf16Len(s string) int {
+	n := 0
+	for _, r := range s {
+		n++
+		if r > 0xffff {
+			n++
+		}
+	}
+	return n
+}
+
+// checkCommitter validates the member and generation of a commit. A non-transactional commit also renews the session.
+func (s *Shard) checkCommitter(now time.Time, c committer) error {
+	if consumers := s.replicated.consumers[c.group]; consumers.exists() {
+		return s.checkConsumerCommitter(consumers, c)
+	}
+	if s.replicated.shares[c.group].exists() {
+		return ErrGroupIDNotFound
+	}
+	g := s.group(now, c.group)
+	if streams := s.replicated.streams[c.group]; streams.exists() && g == nil {
+		return streams.checkCommitter(c)
+	}
+	if g == nil && !s.replicated.hasOffsets(c.group) {
+		if c.generation >= 0 {
+			return c.unknownGroup
+		}
+		return nil
+	}
+	empty := g == nil || g.state == Empty
+	if c.generation < 0 && empty {
+		return nil // an administrator, or a consumer with manual assignment
+	}
+	if c.generation < 0 && c.memberID == "" && c.instanceID == nil {
+		if c.transactional {
+			return nil // producers before KIP-447 send no group metadata
+		}
+		return ErrUnknownMemberID
+	}
+	if g == nil {
+		return ErrUnknownMemberID
+	}
+	m, err := g.checkMember(c.memberID, c.instanceID)
+	switch {
+	case err != nil:
+		return err
+	case c.generation != g.generation:
+		return ErrIllegalGeneration
+	case c.transactional:
+		return nil
+	case g.state == CompletingRebalance:
+		return ErrRebalanceInProgress
+	}
+	s.restartSession(now, g, m)
+	return nil
+}
+
+// A FetchRequest selects one group's offsets: those in Topics, or all.
+type FetchRequest struct {
+	Group  string
+	All    bool
+	Topics []FetchTopic
+	// From identifies the requesting member, which is validated in KIP-848 and streams groups. It may be nil.
+	From *Fetcher
+}
+
+// A Fetcher is the member id and epoch in an OffsetFetch request.
+type Fetcher struct {
+	MemberID *string
+	Epoch    int32
+}
+
+// A FetchTopic selects partitions of a topic. If TopicID is set, offsets stored with a different topic id are hidden.
+type FetchTopic struct {
+	Topic      string
+	TopicID    [16]byte // zero if unknown
+	Partitions []int32
+}
+
+// FetchCommitted returns the offsets below the high watermark, ignoring open transactions. An unknown group has no
+// offsets, so the shard must be fully loaded.
+func (s *Shard) FetchCommitted(req FetchRequest) *FetchReply {
+	if err := s.checkFetcher(req); err != nil {
+		return &FetchReply{Group: req.Group, Err: err}
+	}
+	return s.fetch(req, (*offsetTable).CommittedKeys, s.replicated.committedOffset,
+		func(kafka.TopicPartition) bool { return false })
+}
+
+// FetchStable replies with the newest offsets once they are replicated, and with ErrUnstableOffsetCommit for partitions
+// in an open transaction (KIP-447).
+func (s *Shard) FetchStable(to ReplyTo, req FetchRequest) Effects {
+	var fx Effects
+	if err := s.checkFetcher(req); err != nil {
+		fx.ReplyAfterCommit(to, &FetchReply{Group: req.Group, Err: err})
+		return fx
+	}
+	newestKeys := func(t *offsetTable, f func(kafka.TopicPartition)) {
+		for tp := range t.Newest() {
+			f(tp)
+		}
+	}
+	fx.ReplyAfterCommit(to, s.fetch(req, newestKeys, s.replicated.offset, func(tp kafka.TopicPartition) bool {
+		return s.replicated.isOpen(req.Group, tp)
+	}))
+	return fx
+}
+
+func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.TopicPartition)),
+	offset func(string, kafka.TopicPartition) (offsetEntry, bool),
+	unstable func(kafka.TopicPartition) bool) *FetchReply {
+	topics := req.Topics
+	if req.All {
+		var all []kafka.TopicPartition
+		if t := s.replicated.offsets[req.Group]; t != nil {
+			keys(t, func(tp kafka.TopicPartition) { all = append(all, tp) })
+		}
+		topics = byTopic(all)
+	}
+	reply := &FetchReply{Group: req.Group, Topics: make([]FetchedTopic, len(topics))}
+	for i, t := range topics {
+		f := FetchedTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: make([]FetchedPartition, len(t.Partitions))}
+		for k, partition := range t.Partitions {
+			tp := kafka.TopicPartition{Topic: t.Topic, Partition: partition}
+			p := FetchedPartition{Partition: partition, Offset: -1, LeaderEpoch: -1}
+			entry, ok := offset(req.Group, tp)
+			switch {
+			case unstable(tp):
+				p.Err = ErrUnstableOffsetCommit
+			case ok && (t.TopicID == [16]byte{} || entry.TopicID == [16]byte{} || entry.TopicID == t.TopicID):
+				p.Offset, p.LeaderEpoch, p.Metadata = entry.Offset, entry.LeaderEpoch, entry.Metadata
+				if req.All && entry.TopicID != [16]byte{} {
+					f.TopicID = entry.TopicID
+				}
+			}
+			f.Partitions[k] = p
+		}
+		reply.Topics[i] = f
+	}
+	return reply
+}
+
+// byTopic sorts partitions and groups them by topic.
+func byTopic(partitions []kafka.TopicPartition) []FetchTopic {
+	sortPartitions(partitions)
+	var topics []FetchTopic
+	for _, tp := range partitions {
+		if n := len(topics); n == 0 || topics[n-1].Topic != tp.Topic {
+			topics = append(topics, FetchTopic{Topic: tp.Topic})
+		}
+		last := &topics[len(topics)-1]
+		last.Partitions = append(last.Partitions, tp.Partition)
+	}
+	return topics
+}
+
+func sortPartitions(partitions []kafka.TopicPartition) {
+	slices.SortFunc(partitions, func(a, b kafka.TopicPartition) int {
+		if c := strings.Compare(a.Topic, b.Topic); c != 0 {
+			return c
+		}
+		return int(a.Partition) - int(b.Partition)
+	})
+}
+
+// OffsetDelete removes offsets of a group, but not of topics to which it is subscribed.
+func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRequest) Effects {
+	var fx Effects
+	g, consumers := s.group(now, req.Group), s.replicated.consumers[req.Group]
+	if req.Group == "" {
+		fx.ReplyAfterCommit(to, &OffsetDeleteReply{Err: ErrInvalidGroupID})
+		return fx
+	}
+	streams := s.replicated.streams[req.Group]
+	if g == nil && !consumers.exists() && !streams.exists() && !s.replicated.hasOffsets(req.Group) {
+		fx.ReplyAfterCommit(to, &OffsetDeleteReply{Err: ErrGroupIDNotFound})
+		return fx
+	}
+	subscribes := func(string) bool { return false }
+	if consumers.exists() {
+		subscribes = consumers.subscribes
+	} else if streams.exists() {
+		subscribes = streams.subscribes
+	}
+	if g != nil && g.state != Empty {
+		if g.protocolType != consumerProtocolType {
+			fx.ReplyAfterCommit(to, &OffsetDeleteReply{Err: ErrNonEmptyGroup})
+			return fx
+		}
+		subscribes = g.subscription().has
+	}
+	reply := &OffsetDeleteReply{Topics: make([]CommittedTopic, len(req.Topics))}
+	for i, t := range req.Topics {
+		results := make([]PartitionResult, len(t.Partitions))
+		for k, p := range t.Partitions {
+			results[k].Partition = p.Partition
+			if subscribes(t.Topic) {
+				results[k].Err = ErrGroupSubscribedToTopic
+				continue
+			}
+			tp := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
+			_, stored := s.replicated.offset(req.Group, tp)
+			if stored || s.replicated.isOpen(req.Group, tp) {
+				s.removeOffset(&fx, req.Group, tp, ledger.OffsetDeleted, "")
+			}
+		}
+		reply.Topics[i] = CommittedTopic{Topic: t.Topic, Partitions: results}
+	}
+	fx.ReplyAfterCommit(to, reply)
+	return fx
+}
+
+func offsetTombstone(group string, tp kafka.TopicPartition) *OffsetCommitRecord {
+	return &OffsetCommitRecord{Group: group, Topic: tp.Topic, Partition: tp.Partition}
+}
+
+// partitionsOf lists the partitions for which a group has an offset, stored or pending, in order.
+func (s *Shard) partitionsOf(group string) []kafka.TopicPartition {
+	var partitions []kafka.TopicPartition
+	if t := s.replicated.offsets[group]; t != nil {
+		for tp := range t.Newest() {
+			partitions = append(partitions, tp)
+		}
+	}
+	for tp := range s.replicated.open[group] {
+		if _, stored := s.replicated.offset(group, tp); !stored {
+			partitions = append(partitions, tp)
+		}
+	}
+	sortPartitions(partitions)
+	return partitions
+}
+
+// A DeletedTopic identifies a topic that was removed from the metadata.
+type DeletedTopic struct {
+	Topic   string
+	TopicID [16]byte
+}
+
+// TopicsDeleted removes all offsets of the deleted topics, so that a recreated topic does not inherit them. Offsets
+// stored with a different topic id are kept.
+func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
+	fx := Effects{Splittable: true}
+	deleted := make(map[string][][16]byte, len(topics))
+	for _, t := range topics {
+		deleted[t.Topic] = append(deleted[t.Topic], t.TopicID)
+	}
+	for _, group := range s.GroupsWithOffsets() {
+		for _, tp := range s.partitionsOf(group) {
+			ids, ok := deleted[tp.Topic]
+			if !ok {
+				continue
+			}
+			if entry, stored := s.replicated.offset(group, tp); stored &&
+				entry.TopicID != [16]byte{} && !slices.Contains(ids, entry.TopicID) {
+				continue
+			}
+			s.removeOffset(&fx, group, tp, ledger.TopicDeleted, "")
+		}
+	}
+	return fx
+}
+
+// GroupsWithOffsets lists the groups that have a stored or pending offset, in order.
+func (s *Shard) GroupsWithOffsets() []string {
+	groups := sortedKeys(s.replicated.offsets)
+	for group := range s.replicated.open {
+		if _, ok := s.replicated.offsets[group]; !ok {
+			groups = append(groups, group)
+		}
+	}
+	slices.Sort(groups)
+	return groups
+}

@@ -1,0 +1,278 @@
+package txn
+
+import (
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/coordinator/timeline"
+)
+
+// Config configures a Shard. A zero duration selects its default.
+type Config struct {
+	// MaxTimeout is the largest transaction.timeout.ms that a producer may request. Default 15 min.
+	MaxTimeout time.Duration
+
+	// IDExpiration is how long an unused transactional id is kept. Default 7 days.
+	IDExpiration time.Duration
+
+	// AbortInterval is the time between scans for timed-out transactions. Default 10 s.
+	AbortInterval time.Duration
+
+	// ExpiryInterval is the time between scans for expired ids. Default 1 h.
+	ExpiryInterval time.Duration
+
+	// NextProducerID returns an unused producer id, or false if none is available yet. It is required and must not
+	// block.
+	NextProducerID func() (int64, bool)
+	// Memory bounds the transactional ids of all shards that share it, and their partitions; nil: no bound.
+	Memory *shard.Memory
+}
+
+func (c Config) withDefaults() Config {
+	orDuration := func(d *time.Duration, def time.Duration) {
+		if *d <= 0 {
+			*d = def
+		}
+	}
+	orDuration(&c.MaxTimeout, 15*time.Minute)
+	orDuration(&c.IDExpiration, 7*24*time.Hour)
+	orDuration(&c.AbortInterval, 10*time.Second)
+	orDuration(&c.ExpiryInterval, time.Hour)
+	return c
+}
+
+// retryPause is the delay before a failed completion record is written again.
+const retryPause = 100 * time.Millisecond
+
+// Effects is the output of one event.
+type Effects = shard.Effects[*Record]
+
+// A Shard is the transaction coordinator of one __transaction_state partition. It is not safe for concurrent use. Only
+// state replayed from the log survives a restart.
+type Shard struct {
+	config  Config
+	level   int16 // finalized transaction.version
+	ids     *shard.Table[string, *Metadata]
+	journal shard.Journal
+	held    shard.Account
+
+	// The fields below are not replicated, and Revert does not change them.
+	loaded  bool
+	sending map[string]*sending // prepared transactions, by id
+	outbox  []Marker
+	// due lists the scheduled completion records.
+	due         []completion
+	nextAbort   time.Time
+	nextExpiry  time.Time
+	writes      map[shard.WriteID][]completion // completions that are being written
+	lastWrite   shard.WriteID
+	doneCommits uint64
+	doneAborts  uint64
+	timedOut    uint64
+}
+
+// completion schedules the final record of a transaction whose markers are all written.
+type completion struct {
+	at time.Time
+	id string
+	of *sending
+}
+
+// NewShard returns an empty shard, ready to replay its log.
+func NewShard(config Config) *Shard {
+	s := &Shard{config: config.withDefaults(), sending: map[string]*sending{}, writes: map[shard.WriteID][]completion{}}
+	s.held.Memory = config.Memory
+	s.ids = shard.NewTable(shard.Watch[string, *Metadata]{Settled: s.settled, Size: idBytes, Held: s.held.Add})
+	return s
+}
+
+// SetLevel sets the finalized transaction.version. It may be called at any time.
+func (s *Shard) SetLevel(level int16) { s.level = level }
+
+// Replay applies the record at offset. It is called during a load, and immediately for each record in the shard's
+// effects.
+func (s *Shard) Replay(offset, _ int64, rec *Record) {
+	s.journal.Advance(offset)
+	if rec.Value == nil {
+		s.ids.Remove(rec.ID)
+	} else {
+		s.ids.Set(rec.ID, rec.Value)
+	}
+	s.journal.Note(offset, s.ids, nil)
+}
+
+// ReplayEndTxn only advances the offset, because __transaction_state has no transactional batches.
+func (s *Shard) ReplayEndTxn(offset, _ int64, _ bool) { s.journal.Advance(offset) }
+
+// Revert rolls back the uncommitted records at or above offset. The caller must then call Finish for the affected
+// writes.
+func (s *Shard) Revert(offset int64) {
+	s.journal.Revert(offset)
+}
+
+// Committed makes the records below the high watermark hw visible to reads, and queues the markers of newly prepared
+// transactions.
+func (s *Shard) Committed(hw int64) { s.journal.Commit(hw) }
+
+// EndOffset returns the last replayed offset plus one.
+func (s *Shard) EndOffset() int64 { return s.journal.EndOffset() }
+
+// settled starts or stops tracking markers when an id's record is committed.
+func (s *Shard) settled(id string, m *Metadata, ok bool) {
+	if !s.loaded {
+		return
+	}
+	if ok && m.State.prepared() {
+		s.decide(id, m)
+	} else if out := s.sending[id]; out != nil {
+		delete(s.sending, id)
+	}
+}
+
+// Loaded finishes loading. It resends the markers of prepared transactions and starts the timeout and expiry timers.
+func (s *Shard) Loaded(now time.Time) Effects {
+	s.loaded = true
+	s.nextAbort, s.nextExpiry = now.Add(s.config.AbortInterval), now.Add(s.config.ExpiryInterval)
+	for _, id := range s.sortedIDs() {
+		if m, ok := s.ids.Committed(id); ok && m.State.prepared() {
+			s.decide(id, m)
+		}
+	}
+	return Effects{}
+}
+
+// Unload stops the shard. The next coordinator resends outstanding markers.
+func (s *Shard) Unload() Effects {
+	s.loaded, s.outbox, s.due = false, nil, nil
+	clear(s.sending)
+	clear(s.writes)
+	return Effects{}
+}
+
+// Release returns the shard's share of Config.Memory. The shard must not be used afterwards.
+func (s *Shard) Release() { s.held.Release() }
+
+// idBytes estimates the memory of a transactional id.
+func idBytes(id string, m *Metadata) int64 {
+	const idSize, partitionSize = 256, 64
+	n := idSize + len(id) + len(m.client.ID)
+	for _, tp := range m.Partitions {
+		n += partitionSize + len(tp.Topic)
+	}
+	return int64(n)
+}
+
+// admits reports whether the memory bound allows client to add n bytes.
+func (s *Shard) admits(client Client, n int64) bool { return s.held.Admits(client.ID+client.Host, n) }
+
+// Finish reports the outcome of a write; err is nil if it was committed. After a failed append, Revert must be called
+// first. Unknown write ids are ignored.
+func (s *Shard) Finish(now time.Time, write shard.WriteID, err error) Effects {
+	written := s.writes[write]
+	delete(s.writes, write)
+	if err != nil {
+		for _, c := range written {
+			if s.sending[c.id] == c.of {
+				s.due = append(s.due, completion{now.Add(retryPause), c.id, c.of})
+			}
+		}
+	}
+	return Effects{}
+}
+
+// NextDeadline returns when Tick should next be called, or false if the shard is not loaded.
+func (s *Shard) NextDeadline() (at time.Time, ok bool) {
+	if !s.loaded {
+		return time.Time{}, false
+	}
+	at = s.nextAbort
+	if s.nextExpiry.Before(at) {
+		at = s.nextExpiry
+	}
+	for _, c := range s.due {
+		if c.at.Before(at) {
+			at = c.at
+		}
+	}
+	return at, true
+}
+
+// Tick runs one kind of due work: completions, else timeout aborts, else id expiry. The caller applies the effects and
+// calls it again while NextDeadline is due.
+func (s *Shard) Tick(now time.Time) Effects {
+	if fx := s.complete(now); fx.Records != nil {
+		return fx
+	}
+	if !s.nextAbort.After(now) {
+		s.nextAbort = now.Add(s.config.AbortInterval)
+		if fx := s.abortOverdue(now); fx.Records != nil {
+			return fx
+		}
+	}
+	if !s.nextExpiry.After(now) {
+		s.nextExpiry = now.Add(s.config.ExpiryInterval)
+		return s.expire(now)
+	}
+	return Effects{}
+}
+
+// abortOverdue aborts transactions that have exceeded their transaction.timeout.ms.
+func (s *Shard) abortOverdue(now time.Time) Effects {
+	fx := Effects{Splittable: true}
+	for _, id := range s.sortedIDs() {
+		m := s.ids.Newest()[id]
+		if m.State != Ongoing || s.busy(id) || m.unlimited() || m.Start+int64(m.TimeoutMs) >= now.UnixMilli() {
+			continue
+		}
+		next, err := s.fence(now, m)
+		if err != nil {
+			continue // no producer id is available; retry at the next scan
+		}
+		s.timedOut++
+		fx.Append(s.record(id, next))
+	}
+	return fx
+}
+
+// expire removes ids that have been unused for IDExpiration.
+func (s *Shard) expire(now time.Time) Effects {
+	fx := Effects{Splittable: true}
+	for _, id := range s.sortedIDs() {
+		m := s.ids.Newest()[id]
+		if m.State != Empty && !m.State.completed() || s.busy(id) ||
+			m.LastUpdate > now.Add(-s.config.IDExpiration).UnixMilli() {
+			continue
+		}
+		fx.Append(s.record(id, nil))
+	}
+	return fx
+}
+
+// unlimited reports whether the transaction has no timeout (KIP-939).
+func (m *Metadata) unlimited() bool { return m.TimeoutMs == noTimeLimit }
+
+const noTimeLimit = 1<<31 - 1
+
+// record returns the record for a transition, in the version that the finalized level allows.
+func (s *Shard) record(id string, m *Metadata) *Record {
+	rec := &Record{ID: id, Value: m}
+	if s.level >= Version1 {
+		rec.Version = 1
+	}
+	return rec
+}
+
+// busy reports whether the id has an uncommitted record or a prepared transaction.
+func (s *Shard) busy(id string) bool {
+	m, ok := s.ids.Get(id)
+	return s.ids.Unsettled(id) || ok && m.State.prepared()
+}
+
+func (s *Shard) sortedIDs() []string {
+	ids := make([]string, 0, len(s.ids.Newest()))
+	for id := range s.ids.Newest() {
+		ids = append(ids, id)
+	}
+	slices.Sort(ids)
+	return ids
+}

@@ -1,0 +1,153 @@
+package replica
+
+import (
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+)
+
+// HighWatermarkOffset, as the offset of DeleteRecords, stands for the high watermark.
+const HighWatermarkOffset int64 = -1
+
+// DeleteRecordsPartition requests deletion of the records below Offset.
+type DeleteRecordsPartition struct {
+	Topic     string
+	Partition int32
+	Offset    int64
+}
+
+// DeletedRecords is the DeleteRecords result for one partition. LowWatermark is the lowest log start offset of the live
+// replicas, or -1 on error.
+type DeletedRecords struct {
+	Topic        string
+	Partition    int32
+	LowWatermark int64
+	Err          error
+}
+
+// DeleteRecords durably advances log start offsets and waits up to timeout for the live followers to do the same
+// (KIP-107). On core.ErrTimedOut the leader's log start offset has still advanced.
+func (m *Manager) DeleteRecords(
+	ctx context.Context, timeout time.Duration, req []DeleteRecordsPartition,
+) []DeletedRecords {
+	out := make([]DeletedRecords, len(req))
+	partitions := make([]*Partition, len(req))
+	targets := make([]int64, len(req))
+	for i, in := range req {
+		out[i] = DeletedRecords{Topic: in.Topic, Partition: in.Partition, LowWatermark: core.NoOffset}
+		p, err := m.Partition(in.Topic, in.Partition)
+		if err == nil {
+			targets[i], err = p.deleteRecords(in.Offset)
+		}
+		if out[i].Err = err; err == nil {
+			partitions[i] = p
+		}
+	}
+
+	woken := newSignal()
+	watches := make([]watch, len(req))
+	defer func() {
+		for i := range watches {
+			watches[i].remove()
+		}
+	}()
+	for i, p := range partitions {
+		if p != nil {
+			watches[i] = watch{kind: boundAny, waiter: woken}
+			p.wait.add(&watches[i])
+		}
+	}
+	timer := time.NewTimer(max(0, timeout))
+	defer timer.Stop()
+	for expired := false; ; {
+		waiting := false
+		for i, p := range partitions {
+			if p == nil {
+				continue
+			}
+			low, done, err := p.deletedBelow(targets[i])
+			switch {
+			case err != nil:
+				out[i].Err = err
+			case done:
+				out[i].LowWatermark = low
+			case expired:
+				out[i].Err = core.ErrTimedOut
+			default:
+				waiting = true
+				continue
+			}
+			partitions[i] = nil
+		}
+		if !waiting {
+			return out
+		}
+		select {
+		case <-woken:
+		case <-timer.C:
+			expired = true
+		case <-ctx.Done():
+			expired = true
+		}
+	}
+}
+
+// deleteRecords advances the log start offset and returns the resolved target offset.
+func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
+	role := p.role.Load()
+	if err := p.Err(); err != nil {
+		return 0, err
+	}
+	if err := role.Check(core.NoEpoch, false, true); err != nil {
+		return 0, err
+	}
+	if c := p.log().Config().Cleanup; c.Compacts() && !c.Deletes() {
+		return 0, core.ErrPolicyViolation
+	}
+	pos := p.Positions()
+	if offset == HighWatermarkOffset {
+		offset = pos.HighWatermark
+	}
+	if offset < 0 || offset > pos.HighWatermark {
+		return 0, &core.OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset,
+			LogStart: pos.LogStart,
+			LogEnd:   pos.HighWatermark, LastFetchedEpoch: core.NoEpoch, LatestEpoch: core.NoEpoch,
+			HighWatermarkBound: true}
+	}
+	// Do this even if the offset is unchanged: an earlier attempt may have failed to persist it on a full disk.
+	p.roleMu.RLock()
+	if now := p.role.Load(); now.LeadingSince != role.LeadingSince {
+		p.roleMu.RUnlock()
+		return 0, now.NotLeader() // the log may have been truncated and rewritten
+	}
+	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
+	p.roleMu.RUnlock()
+	p.wakeWaiters() // the log start offset may have moved despite an error
+	if err != nil {
+		return 0, p.failedIO(err)
+	}
+	p.pokeTier()
+	return offset, nil
+}
+
+// deletedBelow reports whether the log start offsets of all live replicas have reached target.
+func (p *Partition) deletedBelow(target int64) (low int64, done bool, err error) {
+	if err := p.Err(); err != nil {
+		return core.NoOffset, true, err
+	}
+	if role := p.role.Load(); role.Kind != core.RoleLeader {
+		return core.NoOffset, true, role.NotLeader()
+	}
+	logStart := p.Positions().LogStart
+	p.mu.Lock()
+	low, known := p.state.LowWatermark(logStart, p.m.broker)
+	p.mu.Unlock()
+	if future, ok := p.m.o.Dirs.Future(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); ok {
+		v := future.View()
+		low = min(low, v.LogStartOffset)
+		v.Release()
+	}
+	return low, known && low >= target, nil
+}

@@ -1,0 +1,225 @@
+package replica
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/diskspace"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// LogDirDescription is a log directory with the replicas in it.
+type LogDirDescription struct {
+	Path string
+	// Err is set if the directory is offline. The following fields are then unset.
+	Err error
+	// Total and Usable are the bytes of the volume, -1 when unknown.
+	Total, Usable int64
+	// DiskSpace is the volume's free-space status, or nil if unknown or not monitored. Growing lists its
+	// fastest-growing topics.
+	DiskSpace *diskspace.Status
+	Growing   []log.TopicGrowth
+	// OtherGrowth is the fill rate in bytes per second that other files cause; see log.AttributeGrowth.
+	OtherGrowth float64
+	// Cordoned reports whether the directory is closed to new replicas (KIP-1066).
+	Cordoned bool
+	Replicas []ReplicaDescription
+}
+
+// ReplicaDescription is one replica in a log directory.
+type ReplicaDescription struct {
+	Topic     string
+	Partition int32
+	Size      int64 // bytes of its segments, indexes not counted
+	// OffsetLag is how far the log end offset trails the high watermark or, for a future replica, the current replica's
+	// log end offset.
+	OffsetLag int64
+	IsFuture  bool
+}
+
+// LogDirs returns the paths of all log directories, in the form that MoveReplica accepts.
+func (m *Manager) LogDirs() []string { return append(m.o.Dirs.Online(), m.o.Dirs.Offline()...) }
+
+// DescribeLogDirs returns all log directories sorted by path, with replicas sorted by topic and partition.
+func (m *Manager) DescribeLogDirs() []LogDirDescription {
+	var out []LogDirDescription
+	cordoned, statuses := m.o.Dirs.Cordoned(), m.o.Dirs.DiskSpace()
+	for _, path := range m.o.Dirs.Online() {
+		d := LogDirDescription{Path: path, Total: -1, Usable: -1, Cordoned: slices.Contains(cordoned, path)}
+		if m.o.Usage != nil {
+			if total, usable, err := m.o.Usage(path); err == nil {
+				d.Total, d.Usable = total, usable
+			}
+		}
+		if at := slices.IndexFunc(statuses, func(r diskspace.Status) bool { return r.Path == path }); at >= 0 {
+			d.DiskSpace = &statuses[at]
+			d.Growing, d.OtherGrowth = log.AttributeGrowth(m.o.Dirs.Growing(path), d.DiskSpace.BytesPerSecond)
+		}
+		out = append(out, d)
+	}
+	for _, path := range m.o.Dirs.Offline() {
+		out = append(out, LogDirDescription{
+			Path: path, Total: -1, Usable: -1,
+			Err: &log.StorageError{Dir: path, Op: "use", Err: errOffline, Offline: true},
+		})
+	}
+	for _, p := range m.partitions() {
+		path := p.directory()
+		at := slices.IndexFunc(out, func(d LogDirDescription) bool { return d.Path == path })
+		if at < 0 || out[at].Err != nil || p.Err() != nil {
+			continue
+		}
+		v := p.log().View()
+		out[at].Replicas = append(out[at].Replicas, ReplicaDescription{Topic: p.topic, Partition: p.id, Size: v.Size,
+			OffsetLag: max(0, v.HighWatermark-v.EndOffset)})
+		v.Release()
+	}
+	for _, l := range m.o.Dirs.Futures() {
+		at := slices.IndexFunc(out, func(d LogDirDescription) bool { return d.Path == l.LogDir() })
+		p, err := m.Partition(l.Topic(), l.Partition())
+		if at < 0 || err != nil {
+			continue
+		}
+		v := l.View()
+		out[at].Replicas = append(out[at].Replicas, ReplicaDescription{Topic: p.topic, Partition: p.id, Size: v.Size,
+			OffsetLag: max(0, p.Positions().End-v.EndOffset), IsFuture: true})
+		v.Release()
+	}
+	slices.SortFunc(out, func(a, b LogDirDescription) int { return cmp.Compare(a.Path, b.Path) })
+	for i := range out {
+		slices.SortFunc(out[i].Replicas, func(a, b ReplicaDescription) int {
+			return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+		})
+	}
+	return out
+}
+
+// ProducerStates returns the log's producer state, on leaders and followers alike.
+func (p *Partition) ProducerStates() ([]log.ProducerState, error) {
+	if err := p.Err(); err != nil {
+		return nil, err
+	}
+	return p.log().ProducerStates(), nil
+}
+
+// NextTimestamps calls yield with the result of log.View.NextTimestamp for each offset, and returns the log start
+// offset and the local log start offset. Records at or above bound or the high watermark are ignored.
+func (p *Partition) NextTimestamps(
+	offsets []int64, bound int64, yield func(timestamp int64, found bool),
+) (logStart, localStart int64) {
+	v := p.log().View()
+	defer v.Release()
+	for _, offset := range offsets {
+		yield(v.NextTimestamp(offset, min(bound, v.HighWatermark)))
+	}
+	return v.LogStartOffset, v.LocalLogStartOffset
+}
+
+// OldTransactions returns the led partitions with an open transaction that has been idle for longer than any
+// transaction's timeout.
+func (m *Manager) OldTransactions() (old []kafka.TopicPartition) {
+	for _, p := range m.partitions() {
+		if p.Err() != nil || p.Role().Kind != core.RoleLeader {
+			continue
+		}
+		if oldest, ok := p.log().OldestTxn(); ok && m.now().UnixMilli()-oldest > m.o.TxnMaxTimeout.Milliseconds() {
+			old = append(old, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
+		}
+	}
+	return old
+}
+
+// lateTxn is the grace period for a coordinator to abort a timed-out transaction.
+const lateTxn = 5 * time.Minute
+
+// Stats holds this broker's replica counts for metrics and health checks.
+type Stats struct {
+	// Failed counts partitions whose replication is stopped by a local error until the next leader epoch.
+	Failed              int
+	Partitions, Leaders int
+	// Offline counts partitions whose log or log directory has failed.
+	Offline int
+	// UnderReplicated and UnderMinISR count leaders whose ISR is smaller than the replica set and min.insync.replicas,
+	// respectively.
+	UnderReplicated, UnderMinISR int
+	// AtMinISR counts leaders whose ISR size equals min.insync.replicas.
+	AtMinISR int
+	// Waiting is the number of requests in the purgatory.
+	Waiting int
+	// Producers is the number of tracked producer IDs, summed over all logs.
+	Producers int
+	// LateTxns counts partitions with a hanging transaction, open beyond the maximum timeout (KIP-664).
+	LateTxns int
+}
+
+// Stats returns the current counts.
+func (m *Manager) Stats() Stats {
+	s := Stats{Waiting: int(m.purgatory.waiting.Load()), Failed: m.fetchers.failed()}
+	m.mu.RLock()
+	s.Offline = len(m.unopened)
+	m.mu.RUnlock()
+	for _, p := range m.partitions() {
+		s.Partitions++
+		if p.Err() != nil {
+			s.Offline++
+			continue
+		}
+		s.Producers += p.log().ProducerCount()
+		if oldest, ok := p.log().OldestTxn(); ok &&
+			m.now().UnixMilli()-oldest > (m.o.TxnMaxTimeout+lateTxn).Milliseconds() {
+			s.LateTxns++
+		}
+		role := p.Role()
+		if role.Kind != core.RoleLeader {
+			continue
+		}
+		s.Leaders++
+		if len(role.ISR) < len(role.Replicas) {
+			s.UnderReplicated++
+		}
+		p.mu.Lock()
+		switch minISR := p.state.EffectiveMinISR(); {
+		case len(role.ISR) < minISR:
+			s.UnderMinISR++
+		case len(role.ISR) == minISR:
+			s.AtMinISR++
+		}
+		p.mu.Unlock()
+	}
+	return s
+}
+
+// PartitionDescription is the state of one local replica.
+type PartitionDescription struct {
+	Partition int32
+	core.Positions
+	LeaderEpoch int32
+	Leading     bool
+	InSync      int // replicas in sync, 0 unless leading
+	Bytes       int64
+	Segments    int
+}
+
+// DescribeTopic returns the online local replicas of a topic, sorted by partition.
+func (m *Manager) DescribeTopic(topic string) []PartitionDescription {
+	var out []PartitionDescription
+	for _, p := range m.partitions() {
+		if p.topic != topic || p.Err() != nil {
+			continue
+		}
+		role := p.Role()
+		d := PartitionDescription{
+			Partition: p.id, Positions: p.Positions(), LeaderEpoch: role.LeaderEpoch, Bytes: p.log().Size(),
+			Segments: p.log().SegmentCount(),
+		}
+		if d.Leading = role.Kind == core.RoleLeader; d.Leading {
+			d.InSync = len(role.ISR)
+		}
+		out = append(out, d)
+	}
+	slices.SortFunc(out, func(a, b PartitionDescription) int { return cmp.Compare(a.Partition, b.Partition) })
+	return out
+}

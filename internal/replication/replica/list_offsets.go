@@ -1,0 +1,157 @@
+package replica
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+// ListOffsetsPartition is one partition of a ListOffsets request.
+type ListOffsetsPartition struct {
+	Topic              string
+	Partition          int32
+	CurrentLeaderEpoch int32 // -1: absent
+	Timestamp          int64
+}
+
+// ListOffsetsRequest looks up offsets by timestamp or by a sentinel such as core.LatestTimestamp.
+type ListOffsetsRequest struct {
+	ReplicaID  int32
+	Isolation  core.Isolation
+	Version    int16
+	Client     uint64 // identifies the connection; see tier.Query
+	Partitions []ListOffsetsPartition
+}
+
+// ListedOffset is the ListOffsets result for one partition. On error all values are -1.
+type ListedOffset struct {
+	Topic     string
+	Partition int32
+	core.TimestampAndOffset
+	Err error
+}
+
+// ListOffsets returns results in request order. Every occurrence of a duplicated partition fails with
+// core.ErrDuplicatePartition. Lookups in the remote tier run in parallel until ctx is done or
+// remote.list.offsets.request.timeout.ms has passed.
+func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []ListedOffset {
+	named := make(map[kafka.TopicPartition]int, len(req.Partitions))
+	for i := range req.Partitions {
+		named[kafka.TopicPartition{Topic: req.Partitions[i].Topic, Partition: req.Partitions[i].Partition}]++
+	}
+	if m.o.Tier != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(tier.WithClient(ctx, req.Client), m.o.Tier.Settings().LookupTimeout)
+		defer cancel()
+	}
+	var remote []func()
+	out := make([]ListedOffset, len(req.Partitions))
+	for i := range req.Partitions {
+		in := &req.Partitions[i]
+		out[i] = ListedOffset{Topic: in.Topic, Partition: in.Partition, TimestampAndOffset: core.NoTimestampAndOffset}
+		switch {
+		case named[kafka.TopicPartition{Topic: in.Topic, Partition: in.Partition}] > 1:
+			out[i].Err = core.ErrDuplicatePartition
+		case !core.SupportedTimestamp(in.Timestamp, req.Version):
+			out[i].Err = core.ErrUnsupportedTimestamp
+		default:
+			p, err := m.Partition(in.Topic, in.Partition)
+			lookUp := func() {
+				out[i].TimestampAndOffset, out[i].Err = p.ListOffset(ctx, core.OffsetQuery{
+					Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch,
+					Isolation: req.Isolation,
+				})
+				m.logEpochError("ListOffsets", req.ReplicaID, out[i].Err)
+			}
+			switch {
+			case err != nil:
+				out[i].Err = err
+			case p.searchesRemote(in.Timestamp):
+				remote = append(remote, lookUp)
+			default:
+				lookUp()
+			}
+		}
+	}
+	forEachParallel(remote, func(lookUp func()) { lookUp() })
+	return out
+}
+
+// ListOffset looks up one offset; see [core.Role.ListOffset]. ctx limits the wait for the remote tier.
+func (p *Partition) ListOffset(ctx context.Context, q core.OffsetQuery) (core.TimestampAndOffset, error) {
+	if err := p.Err(); err != nil {
+		return core.NoTimestampAndOffset, err
+	}
+	role, v := p.roleAndView()
+	defer v.Release()
+	// Search the whole local log; role.ListOffset applies the visibility bound.
+	src := core.OffsetSource{
+		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: core.NoOffset,
+		ForTime: func(ts int64) (core.TimestampAndOffset, bool, error) {
+			return offsetFound(v.OffsetForTime(ts, v.EndOffset))
+		},
+		ForMaxTimestamp: func() (core.TimestampAndOffset, bool, error) {
+			return offsetFound(v.MaxTimestamp(v.EndOffset))
+		},
+	}
+	p.addRemoteSource(ctx, &src, role, v)
+	t, err := role.ListOffset(q, src)
+	if err != nil {
+		return core.NoTimestampAndOffset, p.failedIO(err)
+	}
+	return t, nil
+}
+
+func offsetFound(f log.Found, ok bool, err error) (core.TimestampAndOffset, bool, error) {
+	return core.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
+}
+
+// EpochQuery is one partition of an OffsetForLeaderEpoch request.
+type EpochQuery struct {
+	Topic              string
+	Partition          int32
+	CurrentLeaderEpoch int32 // -1: absent
+	LeaderEpoch        int32
+}
+
+// EpochEnd holds the largest known epoch at or below the requested one, and its end offset. Both are -1 if unknown or
+// on error.
+type EpochEnd struct {
+	Topic     string
+	Partition int32
+	core.OffsetAndEpoch
+	Err error
+}
+
+// OffsetForLeaderEpoch returns the end offset of each requested epoch, in request order (KIP-101).
+func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
+	out := make([]EpochEnd, len(queries))
+	for i := range queries {
+		q := &queries[i]
+		out[i] = EpochEnd{
+			Topic: q.Topic, Partition: q.Partition,
+			OffsetAndEpoch: core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch},
+		}
+		p, err := m.Partition(q.Topic, q.Partition)
+		if err == nil {
+			out[i].OffsetAndEpoch, err = p.OffsetForLeaderEpoch(q.CurrentLeaderEpoch, q.LeaderEpoch)
+			m.logEpochError("OffsetForLeaderEpoch", core.ConsumerID, err)
+		}
+		out[i].Err = err
+	}
+	return out
+}
+
+// OffsetForLeaderEpoch returns the end of the requested epoch in the leader's log. current is the client's current
+// leader epoch, or -1.
+func (p *Partition) OffsetForLeaderEpoch(current, requested int32) (core.OffsetAndEpoch, error) {
+	if err := p.Err(); err != nil {
+		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
+	}
+	role, v := p.roleAndView()
+	defer v.Release()
+	return role.EndOffsetForEpoch(current, requested, positionsOf(v), v.Epochs)
+}

@@ -1,0 +1,528 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// Errors returned by MoveReplica.
+var (
+	// ErrReplicaNotHere means that this broker has no replica yet. The directory is remembered as the preferred one.
+	ErrReplicaNotHere = errors.New("this broker has no replica of the partition")
+	// ErrUnknownLogDir, ErrCordonedLogDir and ErrTopicNameTooLong are aliases of log errors.
+	ErrUnknownLogDir    = log.ErrUnknownLogDir
+	ErrCordonedLogDir   = log.ErrCordoned
+	ErrTopicNameTooLong = log.ErrTopicNameTooLong
+)
+
+// move relocates a replica to another log directory (KIP-113). A future replica fetches from the current one and
+// replaces it once it has caught up and the controller has committed the directory assignment.
+type move struct {
+	m      *Manager
+	p      *Partition
+	dest   string
+	destID kafka.UUID // if zero, the controller is not notified
+	source Leader
+	cancel context.CancelCauseFunc // aborts the move
+	done   chan struct{}
+
+	reported  bool   // the assignment to dest was sent to the controller
+	lastError string // last logged error
+}
+
+// moves tracks the running moves, and the preferred directories of partitions that are not hosted yet.
+type moves struct {
+	mu            sync.Mutex
+	all           map[*Partition]*move
+	preferredDirs map[kafka.TopicPartition]string
+	slots         chan struct{}
+	ctx           context.Context
+	cancel        context.CancelFunc
+	running       sync.WaitGroup
+	ended         bool
+}
+
+func newMoves(threads int) *moves {
+	s := &moves{
+		all: map[*Partition]*move{}, preferredDirs: map[kafka.TopicPartition]string{},
+		slots: make(chan struct{}, threads),
+	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	return s
+}
+
+func (s *moves) close() {
+	s.mu.Lock()
+	s.ended = true
+	s.mu.Unlock()
+	s.cancel()
+	s.running.Wait()
+}
+
+// MoveReplica starts moving a replica to the log directory at path and returns immediately. It aborts any move to a
+// different directory, so passing the current directory cancels a move. Errors: ErrTopicNameTooLong, ErrUnknownLogDir,
+// ErrCordonedLogDir, ErrReplicaNotHere, core.ErrUnknownTopicOrPartition, *log.StorageError.
+func (m *Manager) MoveReplica(topic string, partition int32, path string) error {
+	tp := kafka.TopicPartition{Topic: topic, Partition: partition}
+	if err := m.o.Dirs.CheckFuture(tp, path); err != nil {
+		return err
+	}
+	p, err := m.Partition(topic, partition)
+	switch {
+	case errors.Is(err, core.ErrNotLeaderOrFollower):
+		m.moves.mu.Lock()
+		m.moves.preferredDirs[tp] = path
+		m.moves.mu.Unlock()
+		return ErrReplicaNotHere
+	case err != nil:
+		return err
+	}
+	m.applying.Lock() // prevents a concurrent drop
+	defer m.applying.Unlock()
+	if err := p.Err(); err != nil {
+		return err
+	}
+	if mv := m.moveOf(p); mv != nil {
+		if mv.dest == path {
+			return nil
+		}
+		m.endMove(p, "a different log directory was requested")
+	}
+	if p.directory() == path {
+		return nil
+	}
+	start := p.Positions().LogStart
+	if _, err := m.o.Dirs.CreateFuture(tp, path, start); err != nil {
+		return err
+	}
+	m.o.Logger.Info("log directory move started", "topic", topic, "partition", partition, "from", p.directory(),
+		"to", path, "logStart", start,
+		"endOffset", p.Positions().End)
+	m.beginMove(p, path)
+	return nil
+}
+
+func (m *Manager) moveOf(p *Partition) *move {
+	m.moves.mu.Lock()
+	defer m.moves.mu.Unlock()
+	return m.moves.all[p]
+}
+
+// beginMove starts replicating p to its existing future replica.
+func (m *Manager) beginMove(p *Partition, path string) {
+	mv := &move{m: m, p: p, dest: path, source: m.Local(), done: make(chan struct{})}
+	for id, at := range m.o.Directories {
+		if at == path {
+			mv.destID = id
+		}
+	}
+	ctx, cancel := context.WithCancelCause(m.moves.ctx)
+	mv.cancel = cancel
+	m.moves.mu.Lock()
+	defer m.moves.mu.Unlock()
+	if m.moves.ended {
+		cancel(nil)
+		return
+	}
+	m.moves.all[p] = mv
+	m.moves.running.Go(func() {
+		defer close(mv.done)
+		defer cancel(nil)
+		// On shutdown, keep the future replica so that the move resumes after a restart.
+		if cause := mv.run(ctx); cause != nil && m.moves.ctx.Err() == nil {
+			mv.abort(cause)
+		}
+		m.moves.mu.Lock()
+		defer m.moves.mu.Unlock()
+		delete(m.moves.all, p)
+	})
+}
+
+// resumeMoves resumes moves interrupted by a restart and starts those requested before the replica existed.
+func (m *Manager) resumeMoves(changed []assignment) {
+	m.moves.mu.Lock()
+	none := len(m.moves.preferredDirs) == 0
+	m.moves.mu.Unlock()
+	if futures := m.o.Dirs.Futures(); none && len(futures) == 0 {
+		return
+	}
+	for _, a := range changed {
+		p := m.hosted(a)
+		if p == nil || p.Err() != nil {
+			continue
+		}
+		tp := kafka.TopicPartition{Topic: p.topic, Partition: p.id}
+		m.moves.mu.Lock()
+		preferredDir, hasPreferred := m.moves.preferredDirs[tp]
+		delete(m.moves.preferredDirs, tp)
+		running := m.moves.all[p] != nil
+		m.moves.mu.Unlock()
+		if running {
+			continue
+		}
+		if l, ok := m.o.Dirs.Future(tp); ok {
+			path := l.LogDir()
+			m.o.Logger.Info("log directory move resumed", "topic", p.topic, "partition", p.id, "from", p.directory(),
+				"to", path)
+			m.beginMove(p, path)
+		} else if hasPreferred && preferredDir != p.directory() {
+			if _, err := m.o.Dirs.CreateFuture(tp, preferredDir, p.Positions().LogStart); err != nil {
+				m.o.Logger.Warn("failed to create future replica", "topic", p.topic, "partition", p.id,
+					"to", preferredDir, "cause", err)
+				continue
+			}
+			m.beginMove(p, preferredDir)
+		}
+	}
+}
+
+// endMove aborts p's move, if any, and waits for its goroutine to exit.
+func (m *Manager) endMove(p *Partition, cause string) {
+	if mv := m.moveOf(p); mv != nil {
+		mv.cancel(errors.New(cause))
+		<-mv.done
+	}
+}
+
+// abort deletes the future replica and reverts the directory assignment.
+func (mv *move) abort(cause error) {
+	m, p := mv.m, mv.p
+	m.o.Logger.Info("log directory move aborted", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
+	if err := m.o.Dirs.DropFuture(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
+		m.o.Logger.Warn("failed to delete future replica", "topic", p.topic, "partition", p.id, "error", err)
+	}
+	if mv.reported && p.Err() == nil {
+		m.reportDirectory(p)
+	}
+}
+
+// reportDirectory sends the replica's current directory to the controller.
+func (m *Manager) reportDirectory(p *Partition) {
+	for id, path := range m.o.Directories {
+		if path == p.directory() && m.o.DirectoryAssigned != nil {
+			m.o.DirectoryAssigned(p.topicID, p.id, id)
+		}
+	}
+}
+
+// run replicates until the future replica is promoted, or returns the error that ended the move.
+func (mv *move) run(ctx context.Context) error {
+	mv.p.log().PauseCleaning(true)
+	defer func() { mv.p.log().PauseCleaning(false) }()
+	defer mv.source.Close()
+	pause := time.Duration(0)
+	for ctx.Err() == nil && mv.p.Err() == nil {
+		if held := mv.m.moveRate.pause(mv.m.now()); held > 0 {
+			mv.sleep(ctx, held)
+			continue
+		}
+		future, ok := mv.m.o.Dirs.Future(kafka.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
+		if !ok {
+			return errors.New("future replica no longer exists")
+		}
+		step, err := mv.round(ctx, future)
+		switch {
+		case mv.p.directory() == mv.dest:
+			return nil
+		case ctx.Err() != nil:
+		case step == core.FollowFail:
+			mv.warn("replication failed", err)
+			return err
+		case err != nil:
+			mv.warn("replication failed; retrying", err)
+			pause = backoff.Next(pause, firstBackoff, mv.m.o.FetchBackoff)
+		default:
+			pause, mv.lastError = 0, ""
+		}
+		mv.sleep(ctx, pause)
+	}
+	<-ctx.Done() // the code that stopped the partition also cancels the move
+	return context.Cause(ctx)
+}
+
+func (mv *move) sleep(ctx context.Context, d time.Duration) {
+	if d <= 0 {
+		return
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+}
+
+func (mv *move) warn(what string, err error) {
+	reason := fmt.Sprint(err)
+	if reason == mv.lastError {
+		return
+	}
+	mv.lastError = reason
+	mv.m.o.Logger.Warn("log directory move: "+what, "topic", mv.p.topic, "partition", mv.p.id, "to", mv.dest,
+		"cause", reason)
+}
+
+// query returns the future replica's next fetch, with its offsets and epochs.
+func (mv *move) query(future *log.Log) (q FollowQuery, pos core.Positions, epochs epoch.Cache) {
+	v := future.View()
+	defer v.Release()
+	q = FollowQuery{Topic: mv.p.topic, TopicID: mv.p.topicID, Partition: mv.p.id, LogStart: v.LogStartOffset}
+	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, core.NoEpoch
+	if latest, known := v.Epochs.Latest(); known {
+		q.LastFetchedEpoch = latest.Epoch
+	}
+	return q, positionsOf(v), v.Epochs
+}
+
+// round promotes the future replica if it is ready, and otherwise performs one fetch.
+func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, error) {
+	// Hold a slot for one round only, so that all moves progress: DeleteRecords waits for every future replica.
+	select {
+	case mv.m.moves.slots <- struct{}{}:
+		defer func() { <-mv.m.moves.slots }()
+	case <-ctx.Done():
+		return core.FollowIgnore, nil
+	}
+	q, pos, epochs := mv.query(future)
+	if pos.End == mv.p.Positions().End && mv.accepted() {
+		promoted, err := mv.promote(future)
+		if err != nil {
+			return mv.failure(err)
+		}
+		if promoted {
+			return core.FollowIgnore, nil
+		}
+	}
+	responses, err := mv.source.Fetch(ctx, []FollowQuery{q})
+	if err != nil || len(responses) != 1 {
+		return core.FollowBackoff, err
+	}
+	a := &responses[0]
+	if q.LastFetchedEpoch == core.NoEpoch && endsInRemoteTier(pos) ||
+		a.Diverging && core.EpochLost(a.DivergingEpoch.Epoch, pos, epochs) {
+		// Only a rebuild restores the epochs of a future replica.
+		return mv.failure(future.TruncateTo(pos.LogStart, "the leader epochs of its remote records are lost"))
+	}
+	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowResponse); step {
+	case core.FollowAppend:
+		return mv.appendFetched(future, q, a)
+	case core.FollowTruncate:
+		truncation := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
+		return mv.failure(mv.p.truncateDiverged(future, truncation.To, "diverged from the current replica"))
+	case core.FollowRange:
+		latest, earliest, err := fetchRange(ctx, mv.source, q)
+		if err != nil {
+			return core.FollowBackoff, err
+		}
+		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
+		case core.RangeTruncate:
+			return mv.failure(mv.p.truncateDiverged(future, to, "beyond the current replica's log end offset"))
+		case core.RangeStartOver:
+			return mv.failure(future.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
+		case core.RangeUnknown:
+			return core.FollowBackoff, errRangeUnknown
+		}
+		return core.FollowBackoff, errInRange
+	case core.FollowTiered:
+		state, err := mv.p.remoteState(ctx, mv.source, q, false)
+		if err != nil {
+			return core.FollowBackoff, err
+		}
+		defer mv.p.wait.all() // DeleteRecords also waits for the future replica
+		return mv.failure(startAfter(future, state))
+	case core.FollowIgnore:
+		return step, nil
+	default:
+		return core.FollowBackoff, a.Err // retry until the role settles or the partition stops
+	}
+}
+
+// appendFetched appends fetched records, then updates the high watermark and log start offset.
+func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
+	defer mv.p.wait.all() // DeleteRecords also waits for the future replica
+	if ok, err := mv.p.prepareCopy(future, a); !ok || err != nil {
+		return mv.failure(err)
+	}
+	if len(a.Records) > 0 {
+		mv.m.moveRate.charge(len(a.Records), mv.m.now())
+		if err := appendReplicated(future, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch,
+			a.LogStart); err != nil {
+			return mv.failure(err)
+		}
+	}
+	return mv.failure(mv.updateBounds(future, a.HighWatermark, a.LogStart))
+}
+
+// updateBounds updates the future replica's high watermark and log start offset.
+func (mv *move) updateBounds(future *log.Log, hw, start int64) error {
+	v := future.View()
+	pos := positionsOf(v)
+	v.Release()
+	future.SetHighWatermark(core.FollowerHighWatermark(hw, pos))
+	if pos.HighWatermark = core.FollowerHighWatermark(hw, pos); start > pos.LogStart {
+		if start > pos.End {
+			// The source has deleted everything replicated so far.
+			return future.TruncateFullyAndStartAt(start, "below the current replica's log start offset")
+		}
+		if next, ok := core.FollowerLogStart(start, pos); ok {
+			return future.AdvanceLogStart(next, "the current replica's log start offset")
+		}
+	}
+	return nil
+}
+
+// failure maps a future replica's error, which may be nil, to the next step. The caller must hold no locks.
+func (mv *move) failure(err error) (core.FollowStep, error) {
+	var storage *log.StorageError
+	switch {
+	case err == nil:
+		return core.FollowAppend, nil
+	case errors.As(err, &storage) && storage.Offline:
+		mv.m.DirectoryOffline(storage.Dir, storage)
+	case log.IsFull(err) && !errors.Is(err, errPromote): // a failed promotion discards the future replica
+		return core.FollowBackoff, err
+	}
+	return core.FollowFail, err
+}
+
+// accepted reports whether the controller has assigned the replica to dest. The first call requests the assignment.
+func (mv *move) accepted() bool {
+	if mv.destID == (kafka.UUID{}) || mv.m.o.DirectoryAssigned == nil {
+		return true
+	}
+	if !mv.reported {
+		mv.reported = true
+		mv.m.o.DirectoryAssigned(mv.p.topicID, mv.p.id, mv.destID)
+	}
+	if t, ok := mv.m.image.Load().TopicByID(mv.p.topicID); ok {
+		if state, ok := t.Partition(mv.p.id); ok {
+			at, _ := state.Directory(mv.m.o.BrokerID)
+			return at == mv.destID
+		}
+	}
+	return false
+}
+
+// lastBytes limits the bytes replicated during promotion, while appends are blocked.
+const lastBytes = 4 << 20
+
+// promote replaces the current log with the future replica, blocking appends, role changes and high watermark updates
+// meanwhile. It returns false if the future replica is too far behind or has diverged.
+func (mv *move) promote(future *log.Log) (promoted bool, err error) {
+	// Do the large first fsync before taking the locks.
+	if err := future.Flush(); err != nil {
+		return false, err
+	}
+	p := mv.p
+	p.roleMu.Lock()
+	p.mu.Lock()
+	defer func() {
+		p.mu.Unlock()
+		p.roleMu.Unlock()
+		p.wait.all()
+	}()
+	if err := p.Err(); err != nil {
+		return false, err
+	}
+	old := p.log()
+	v := old.View()
+	defer v.Release()
+	// Check for divergence first: appending a batch of the latest epoch would hide records that the source has
+	// truncated.
+	if q, _, _ := mv.query(future); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
+		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch ||
+			end < q.FetchOffset || core.EpochLost(e, positionsOf(v), v.Epochs) {
+			return false, nil // the next fetch detects the divergence
+		}
+	}
+	before := future.View()
+	missed := before.Missed(v.Removal)
+	before.Release()
+	if missed {
+		return false, nil // the next fetch restarts the future replica
+	}
+	if err := future.ContinueCopy(v.Removal); err != nil {
+		return false, err
+	}
+	for left := lastBytes; ; {
+		w := future.View()
+		end := w.EndOffset
+		w.Release()
+		if end >= v.EndOffset {
+			break
+		}
+		if left <= 0 {
+			return false, nil
+		}
+		d, err := v.Read(end, v.EndOffset, localMaxBytes, true)
+		if err != nil {
+			return false, err
+		}
+		buf, err := d.ReadAll(nil)
+		if err != nil {
+			return false, err
+		}
+		left -= len(buf)
+		if err := appendReplicated(future, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch,
+			v.LogStartOffset); err != nil {
+			return false, err
+		}
+	}
+	if err := mv.updateBounds(future, v.HighWatermark, v.LogStartOffset); err != nil {
+		return false, err
+	}
+	w := future.View()
+	same := w.EndOffset == v.EndOffset && w.LogStartOffset == v.LogStartOffset &&
+		epochsMatch(w.Epochs, v.Epochs, v.LogStartOffset, v.EndOffset)
+	w.Release()
+	if !same {
+		return false, nil // the next fetch detects the divergence
+	}
+	if err := future.AdoptEpochs(v.Epochs); err != nil {
+		return false, err
+	}
+	from := p.directory()
+	err = p.m.o.Dirs.Promote(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, p.use)
+	if err != nil {
+		return false, fmt.Errorf("%w: %w", errPromote, err)
+	}
+	p.advanceLocked(p.m.now()) // records that awaited a flush are now durable
+	role := p.role.Load()
+	p.m.o.Logger.Info("log directory move completed", "topic", p.topic, "partition", p.id, "from", from, "to", mv.dest,
+		"leaderEpoch", role.LeaderEpoch, "logStart", v.LogStartOffset, "highWatermark", v.HighWatermark,
+		"endOffset", v.EndOffset)
+	return true, nil
+}
+
+var errPromote = errors.New("failed to promote future replica")
+
+// epochsMatch reports whether a future replica's epochs match the log's in [start, end), ignoring empty epochs.
+func epochsMatch(future, log epoch.Cache, start, end int64) bool {
+	if start == end {
+		return true
+	}
+	entries := log.Entries()
+	for _, e := range future.Entries() {
+		if e.StartOffset >= end {
+			continue
+		}
+		at := slices.IndexFunc(entries, func(o epoch.Entry) bool { return o.Epoch == e.Epoch })
+		// The epoch may start later in the future replica if compaction removed its first records.
+		if at < 0 || entries[at].StartOffset > e.StartOffset {
+			return false
+		}
+	}
+	a, known := future.ForOffset(end - 1)
+	b, wanted := log.ForOffset(end - 1)
+	return known == wanted && a == b
+}

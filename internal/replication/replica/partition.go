@@ -1,0 +1,510 @@
+package replica
+
+import (
+	"errors"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+// Partition is a replica hosted on this broker. All methods may be called concurrently.
+type Partition struct {
+	topic   string
+	id      int32
+	topicID kafka.UUID
+	m       *Manager
+	traffic *topicTraffic
+	// current is the active log. Promoting a future replica replaces it under roleMu and mu; the old log stays readable
+	// for a while.
+	current atomic.Pointer[log.Log]
+	// leaderThrottled and followerThrottled are set if the replication quotas apply to this replica.
+	leaderThrottled, followerThrottled atomic.Bool
+
+	// roleMu is read-locked by appends and write-locked by role changes, so no append of an old leader epoch can follow
+	// a role change.
+	roleMu sync.RWMutex
+	// mu guards state, and orders high watermark updates.
+	mu    sync.Mutex
+	state *core.State
+	// lastFetch holds each follower's last fetch that returned records; see checkRefetch.
+	lastFetch map[int32]repeatedFetch
+
+	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
+	gone atomic.Pointer[error]     // see Err
+	wait watchList
+	// checkpointedHW is the high watermark in the checkpoint at startup, until the replica is in the ISR again. If it is
+	// beyond the log end offset, the crash lost committed records.
+	checkpointedHW atomic.Int64
+	// lastBatch is the state of the comparison with the leader's log by content.
+	lastBatch atomic.Pointer[lastBatchCheck]
+	// loadedLogChecked is set once checkLoadedLog has nothing left to do. Manager.applying guards it.
+	loadedLogChecked bool
+
+	remote  atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
+	elected atomic.Pointer[int32]          // the leader epoch for which awaitsTier holds, or nil
+	// tierReadIn is the leader epoch in which that wait has ended, and beforeElection the metadata that explains the
+	// election during the wait. Manager.applying guards both.
+	tierReadIn int32
+	// behindTier is set while a leader is suspended because the remote log is longer. Manager.applying guards it.
+	behindTier bool
+	// electedUncleanly describes the election in elected.
+	electedUncleanly atomic.Bool
+	synced           syncHistory
+	beforeElection   *metadata.Image
+}
+
+func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {
+	p := &Partition{
+		topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic),
+		state: core.NewState(m.o.BrokerID, topic, id, minISR),
+	}
+	p.role.Store(p.state.Role())
+	p.use(l)
+	return p
+}
+
+// use makes l the active log.
+func (p *Partition) use(l *log.Log) {
+	p.current.Store(l)
+	p.checkpointedHW.Store(l.LoadedHighWatermark())
+	l.SetOnFlushed(p.flushed)
+	l.SetSlowestFollower(p.slowestFollower)
+}
+
+// log returns the active log.
+func (p *Partition) log() *log.Log { return p.current.Load() }
+
+// Topic returns the topic name.
+func (p *Partition) Topic() string { return p.topic }
+
+// ID returns the partition index.
+func (p *Partition) ID() int32 { return p.id }
+
+// TopicID returns the ID of the topic that the log belongs to.
+func (p *Partition) TopicID() kafka.UUID { return p.topicID }
+
+func (p *Partition) key() kafka.TopicIDPartition {
+	return kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id}
+}
+
+// Role returns the current role, which is immutable.
+func (p *Partition) Role() *core.Role { return p.role.Load() }
+
+// Err returns why the partition is unusable (deleted, reassigned, directory offline, log corrupt), or nil.
+func (p *Partition) Err() error {
+	if e := p.gone.Load(); e != nil {
+		return *e
+	}
+	return nil
+}
+
+// Positions returns the log's current offsets.
+func (p *Partition) Positions() core.Positions {
+	v := p.log().View()
+	defer v.Release()
+	return positionsOf(v)
+}
+
+// HighWatermarkAsLeader returns the high watermark if this broker has led continuously since leaderEpoch. Otherwise it
+// returns core.NoOffset, because that epoch's records may have been replaced.
+func (p *Partition) HighWatermarkAsLeader(leaderEpoch int32) int64 {
+	role, v := p.roleAndView()
+	defer v.Release()
+	if role.Kind != core.RoleLeader || leaderEpoch < role.LeadingSince {
+		return core.NoOffset
+	}
+	return v.HighWatermark
+}
+
+// roleAndView returns a consistent role and log view: the view has no appends or truncations from a later role. The
+// caller releases the view.
+func (p *Partition) roleAndView() (*core.Role, *log.View) {
+	for {
+		role, l := p.role.Load(), p.log()
+		v := l.View()
+		if p.role.Load() == role && p.log() == l {
+			return role, v
+		}
+		v.Release()
+	}
+}
+
+func positionsOf(v *log.View) core.Positions {
+	return core.Positions{
+		LogStart: v.LogStartOffset, LocalLogStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark,
+		LastStable: v.LastStableOffset, End: v.EndOffset, AckEnd: v.AckEnd, EpochsVerified: v.EpochsVerified(),
+	}
+}
+
+// usable checks that the partition is online and that topicID, if nonzero, matches.
+func (p *Partition) usable(topicID kafka.UUID) error {
+	if err := p.Err(); err != nil {
+		return err
+	}
+	if topicID != (kafka.UUID{}) && p.topicID != (kafka.UUID{}) && topicID != p.topicID {
+		return &core.InconsistentTopicIDError{Topic: p.topic, Partition: p.id, Requested: topicID, Have: p.topicID}
+	}
+	return nil
+}
+
+// stop waits for in-flight appends, marks the partition unusable and wakes all waiters. The first error is kept.
+func (p *Partition) stop(err error) {
+	p.roleMu.Lock()
+	p.gone.CompareAndSwap(nil, &err)
+	p.roleMu.Unlock()
+	p.detachTier()
+	p.wait.all()
+}
+
+// lead becomes leader, or updates the ISR within the current leader epoch. changed is false if l is stale.
+func (p *Partition) lead(l core.LeaderAndISR, now time.Time) (was, is *core.Role, changed bool, err error) {
+	p.roleMu.Lock()
+	p.mu.Lock()
+	was = p.state.Role()
+	v := p.log().View()
+	end := v.EndOffset
+	v.Release()
+	start, ok := p.state.BecomeLeader(l, end, now)
+	if ok && start.NewEpoch {
+		_, err = p.log().BecomeLeader(l.LeaderEpoch)
+	}
+	is = p.state.Role()
+	if ok && err == nil {
+		p.role.Store(is)
+		p.advanceLocked(now)
+	}
+	p.mu.Unlock()
+	p.roleMu.Unlock()
+	if err != nil {
+		p.stop(err)
+		return was, was, false, err
+	}
+	if ok {
+		p.wait.all()
+	}
+	return was, is, ok, nil
+}
+
+// follow becomes a follower of l.Leader. start specifies where fetching begins.
+func (p *Partition) follow(l core.LeaderAndISR) (was, is *core.Role, start core.FollowerStart, changed bool, err error) {
+	p.roleMu.Lock()
+	p.mu.Lock()
+	was = p.state.Role()
+	v := p.log().View()
+	latest, known := v.Epochs.Latest()
+	start, changed = p.state.BecomeFollower(l, positionsOf(v), latest.Epoch, known)
+	v.Release()
+	is = p.state.Role()
+	p.mu.Unlock()
+	if start.Truncate {
+		// Without epochs, records above the high watermark cannot be validated. Truncate before publishing the role,
+		// after which a fetcher may append and acknowledge new records.
+		err = p.log().TruncateTo(start.FetchOffset, "no leader epoch is known")
+	}
+	p.role.Store(is)
+	p.roleMu.Unlock()
+	if changed {
+		p.wait.all()
+	}
+	return was, is, start, changed, err
+}
+
+// advanceLocked advances the high watermark if possible. The leader counts with its AckEnd, so under flush.messages
+// consumers see a record only after its flush, while followers may fetch it earlier. The caller holds mu.
+func (p *Partition) advanceLocked(now time.Time) (moved bool) {
+	v := p.log().View()
+	hw, end := v.HighWatermark, v.AckEnd
+	v.Release()
+	next, ok := p.state.NextHighWatermark(hw, end, now, p.m.o.ReplicaLagMax, p.m.broker)
+	if ok {
+		p.log().SetHighWatermark(next)
+	}
+	return ok
+}
+
+// wakeWaiters wakes the waiters whose offset has been reached.
+func (p *Partition) wakeWaiters() {
+	if !p.wait.empty() {
+		p.wait.passed(p.Positions())
+	}
+}
+
+// flushed is called by the log when a deferred flush completes or fails.
+func (p *Partition) flushed(err error) {
+	if err != nil {
+		_ = p.failedIO(err) // waiters get the error from p.Err
+		p.wait.all()
+		return
+	}
+	p.mu.Lock()
+	if p.Err() == nil {
+		p.advanceLocked(p.m.now())
+	}
+	p.mu.Unlock()
+	p.wakeWaiters()
+}
+
+// setMinISR applies a new min.insync.replicas.
+func (p *Partition) setMinISR(n int) {
+	p.mu.Lock()
+	p.state.SetMinISR(n)
+	moved := p.Err() == nil && p.advanceLocked(p.m.now())
+	p.mu.Unlock()
+	if moved {
+		p.wakeWaiters()
+	}
+}
+
+// raiseMinISR applies a new min.insync.replicas only if it is higher.
+func (p *Partition) raiseMinISR(n int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.state.RaiseMinISR(n)
+}
+
+// append writes one batch as leader, holding off role changes until it is published. If all is set, min.insync.replicas
+// is enforced. leaderEpoch must be current or -1. With a single replica, the append also commits the batch.
+func (p *Partition) append(
+	records []byte, all bool, leaderEpoch int32, o log.AppendOptions,
+) (info log.AppendInfo, role *core.Role, err error) {
+	p.roleMu.RLock()
+	role = p.role.Load()
+	if err = p.Err(); err == nil {
+		err = role.Check(leaderEpoch, leaderEpoch != core.NoEpoch, true)
+	}
+	if err == nil {
+		p.mu.Lock()
+		if all {
+			err = p.state.CheckAppendAll()
+		}
+		o.Alone, o.Deferred = p.state.Alone(), true
+		p.mu.Unlock()
+	}
+	if err == nil {
+		info, err = p.log().AppendAsLeader(records, role.LeaderEpoch, o)
+	}
+	if err == nil && !info.Duplicate && !info.Replicated {
+		p.mu.Lock()
+		p.advanceLocked(p.m.now())
+		p.mu.Unlock()
+	}
+	p.roleMu.RUnlock()
+	if err != nil {
+		return log.AppendInfo{}, role, p.failedIO(err)
+	}
+	p.wakeWaiters()
+	return info, role, nil
+}
+
+// failedIO stops the partition or its directory if err is fatal to the log; a rolled-back write is not. It returns err,
+// replacing log.ErrClosed with the error that stopped the partition.
+func (p *Partition) failedIO(err error) error {
+	var storage *log.StorageError
+	var corrupt *log.CorruptError
+	switch {
+	case errors.As(err, &storage) && storage.Offline:
+		p.m.DirectoryOffline(storage.Dir, storage)
+	case errors.As(err, &corrupt):
+		if l := p.log(); l.Err() == nil {
+			l.SuspectSegment(corrupt) // only a read failed
+		} else if p.Err() == nil {
+			p.stop(err)
+			p.m.reportLost(p.topicID, p.id)
+		}
+	case errors.Is(err, log.ErrClosed) && p.Err() != nil:
+		return p.Err()
+	}
+	return err
+}
+
+// acked reports whether the ISR has replicated a batch that was appended in epoch and ends below required.
+func (p *Partition) acked(required int64, epoch int32) (done bool, err error) {
+	if err := p.Err(); err != nil {
+		return true, err
+	}
+	// Read the role and high watermark under one lock: after a change to follower, the high watermark may cover
+	// different records at these offsets.
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	role := p.state.Role()
+	if role.Kind != core.RoleLeader || epoch < role.LeadingSince {
+		return true, role.NotLeader()
+	}
+	v := p.log().View()
+	defer v.Release()
+	return p.state.AckedAll(required, v.HighWatermark)
+}
+
+// flushedTo reports whether the records appended in epoch below required are as durable as flush.messages requires.
+func (p *Partition) flushedTo(required int64, epoch int32) (done bool, err error) {
+	if err := p.Err(); err != nil {
+		return true, err
+	}
+	role, v := p.roleAndView()
+	defer v.Release()
+	if v.EndOffset < required && (role.Kind != core.RoleLeader || epoch < role.LeadingSince) {
+		return true, role.NotLeader() // truncated after a leader change
+	}
+	return v.AckEnd >= required, nil
+}
+
+// followerFetched records a follower fetch served under role, then expands the ISR and advances the high watermark if
+// possible.
+func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error {
+	p.mu.Lock()
+	now := p.state.Role()
+	if now.LeaderEpoch != role.LeaderEpoch || now.Kind != core.RoleLeader {
+		p.mu.Unlock()
+		return now.NotLeader()
+	}
+	if err := p.state.UpdateFollower(f, p.m.broker); err != nil {
+		p.mu.Unlock()
+		return err
+	}
+	v := p.log().View()
+	hw := v.HighWatermark
+	v.Release()
+	change, propose := p.state.ProposeExpand(f.ReplicaID, hw, p.m.broker)
+	p.advanceLocked(f.At)
+	p.mu.Unlock()
+	if propose {
+		p.m.proposeISR(p, change)
+	}
+	p.wakeWaiters()
+	return nil
+}
+
+// shrinkISR proposes removing lagging followers from the ISR.
+func (p *Partition) shrinkISR(now time.Time) {
+	if p.Err() != nil || len(p.role.Load().ISR) < 2 {
+		return
+	}
+	p.mu.Lock()
+	v := p.log().View()
+	end := v.EndOffset
+	v.Release()
+	change, ok := p.state.ProposeShrink(end, now, p.m.o.ReplicaLagMax, p.m.broker)
+	p.mu.Unlock()
+	if ok {
+		p.m.proposeISR(p, change)
+	}
+}
+
+// alterPartitionDone applies an AlterPartition response.
+func (p *Partition) alterPartitionDone(
+	sent core.AlterPartition, outcome core.AlterOutcome, returned core.LeaderAndISR,
+) (was, is *core.Role, reaction core.AlterReaction) {
+	p.roleMu.Lock()
+	p.mu.Lock()
+	was = p.state.Role()
+	reaction = p.state.AlterPartitionDone(sent, outcome, returned)
+	is = p.state.Role()
+	p.role.Store(is)
+	moved := reaction == core.AlterAdopted && p.Err() == nil && p.advanceLocked(p.m.now())
+	p.mu.Unlock()
+	p.roleMu.Unlock()
+	if moved {
+		p.wakeWaiters()
+	}
+	return was, is, reaction
+}
+
+// AppendCoordinator appends a batch to an internal topic with acks=all checks. The batch is committed once
+// HighWatermarkAsLeader exceeds last.
+//
+// Nothing is written if leaderEpoch, the coordinator's epoch, is not current (*core.FencedLeaderEpochError,
+// *core.UnknownLeaderEpochError or *core.NotLeaderOrFollowerError), or if expectedEnd is neither -1 nor the log end
+// offset (*log.UnexpectedOffsetError).
+func (p *Partition) AppendCoordinator(
+	records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend,
+) (base, last int64, err error) {
+	o := log.AppendOptions{
+		Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != core.NoOffset, ExpectedEndOffset: expectedEnd,
+		Guard: c.Guard, TxnV2: c.TxnV2,
+	}
+	info, _, err := p.append(records, true, leaderEpoch, o)
+	if err != nil {
+		return core.NoOffset, core.NoOffset, err
+	}
+	return info.BaseOffset, info.LastOffset, nil
+}
+
+// CoordinatorAppend holds the options for a coordinator's transactional batch; see log.AppendOptions.
+type CoordinatorAppend struct {
+	Guard TxnGuard
+	TxnV2 bool
+}
+
+// TxnGuard is log.TxnGuard, for the coordinator.
+type TxnGuard = log.TxnGuard
+
+// GuardTxnOffsets checks leadership and calls [log.Log.GuardTxnOffsets].
+func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
+	if err := p.Role().Check(core.NoEpoch, false, true); err != nil {
+		return TxnGuard{}, err
+	}
+	return p.log().GuardTxnOffsets(producerID, producerEpoch, v2)
+}
+
+// MaxBatchBytes returns the topic's max.message.bytes.
+func (p *Partition) MaxBatchBytes() int { return int(p.log().Config().MaxMessageBytes) }
+
+// LeaderEpochs returns the log's leader epoch history, oldest first. On a leader it ends with the current epoch.
+func (p *Partition) LeaderEpochs() []epoch.Entry {
+	role, v := p.roleAndView()
+	defer v.Release()
+	if epochs, _, err := v.Epochs.Assign(role.LeaderEpoch, role.EpochStart); err == nil {
+		if latest, ok := v.Epochs.Latest(); !ok || latest.Epoch < role.LeaderEpoch {
+			return epochs.Entries()
+		}
+	}
+	return v.Epochs.Entries()
+}
+
+// WatchHighWatermark calls fn with the high watermark after each change of the partition, until cancel. fn is called
+// without locks, on the goroutine that made the change; calls may overlap and come out of order, so keep the greatest.
+// fn must not block. A call may still be under way when cancel returns.
+func (p *Partition) WatchHighWatermark(fn func(hw int64)) (cancel func()) {
+	w := &watch{kind: boundAny, waiter: callback(func() { fn(p.Positions().HighWatermark) })}
+	p.wait.add(w)
+	return w.remove
+}
+
+// ReadLog reads complete batches, committed or not, starting with the one that contains offset. It fills buf, growing
+// it if the first batch does not fit. The result is empty at the log end. It fails with *log.OffsetOutOfRangeError, the
+// partition's Err, or a read error.
+func (p *Partition) ReadLog(offset int64, buf []byte) ([]byte, error) {
+	if err := p.Err(); err != nil {
+		return nil, err
+	}
+	v := p.log().View()
+	defer v.Release()
+	d, err := v.Read(offset, v.EndOffset, cap(buf), true)
+	if err == nil {
+		buf, err = d.ReadAll(buf[:0])
+	}
+	if err != nil {
+		return nil, p.failedIO(err)
+	}
+	p.checkCRCs(offset, buf)
+	whole := 0
+	for b, err := range record.Batches(buf) {
+		if err != nil {
+			return nil, err
+		}
+		whole += b.Length()
+	}
+	return buf[:whole], nil
+}
+
+// directory returns the partition's log directory.
+func (p *Partition) directory() string { return filepath.Dir(p.log().Dir()) }

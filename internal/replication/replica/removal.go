@@ -1,0 +1,79 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
+// cannot be elected.
+var errRebuildInSync = errors.New("the replica must discard committed records to fetch them again, and waits until it " +
+	"has left the ISR and the ELR; if too few other replicas are in sync for that, lower the topic's " +
+	"min.insync.replicas until this one has caught up")
+
+// prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
+// missed tombstones or transaction markers that the source has removed, it is emptied. ok is false if the records no
+// longer continue l.
+func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
+	v := l.View()
+	missed, pos := v.Missed(a.Removal), positionsOf(v)
+	v.Release()
+	if !missed {
+		return true, l.ContinueCopy(a.Removal)
+	}
+	discards := pos.End > pos.LogStart
+	if discards && p.electable(l) {
+		return false, errRebuildInSync
+	}
+	cause := fmt.Sprintf("compaction has removed tombstones or transaction markers up to offset %d, "+
+		"which this replica may have missed", a.Removal.End-1)
+	if err := l.RestartCopy(a.Removal, a.LogStart, cause); err != nil {
+		return false, err
+	}
+	if discards && l == p.log() {
+		p.m.events.rebuilds.Add(1)
+	}
+	return pos.End == a.LogStart, nil
+}
+
+// electable reports whether l is p's log, rather than its future replica, and is in the ISR.
+func (p *Partition) electable(l *log.Log) bool {
+	return l == p.log() && slices.Contains(p.Role().ISR, p.m.o.BrokerID)
+}
+
+// truncateDiverged truncates l, which is p's log or its future replica, to offset to. An unclean election can put that
+// offset in the compacted section, where records were removed in favour of records that are now lost. l is then
+// emptied, so that it fetches them again.
+func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error {
+	v := l.View()
+	start, end := v.LogStartOffset, v.EndOffset
+	v.Release()
+	if start < to && to < min(end, l.CompactedTo()) && !p.electable(l) {
+		return l.TruncateFullyAndStartAt(start, reason+", within the compacted section")
+	}
+	err := l.TruncateTo(to, reason)
+	inside, ok := errors.AsType[*log.InsideDamageError](err)
+	if !ok {
+		return err
+	}
+	// The records between the two offsets may be committed, and electing this replica would then lose them.
+	if l == p.log() && (p.electable(l) || p.inELR()) {
+		return fmt.Errorf("%w: %w", errRebuildInSync, err)
+	}
+	return l.TruncateTo(inside.From, reason+", and the preceding batches are damaged")
+}
+
+func (p *Partition) inELR() bool {
+	state, ok := p.m.image.Load().Partition(p.topic, p.id)
+	return ok && slices.Contains(state.ELR, p.m.o.BrokerID)
+}
+
+// slowestFollower returns the lowest log end offset of the live followers; see log.Log.SetSlowestFollower.
+func (p *Partition) slowestFollower() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state.SlowestFollower(p.m.broker)
+}

@@ -1,0 +1,366 @@
+package server
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network"
+)
+
+// configResource identifies a resource in an AlterConfigs or IncrementalAlterConfigs request.
+type configResource struct {
+	kind kmsg.ConfigResourceType
+	name string
+}
+
+// configOp is one requested configuration change.
+type configOp struct {
+	name  string
+	op    kmsg.IncrementalAlterConfigOp
+	value *string
+}
+
+func incrementalOps(configs []kmsg.IncrementalAlterConfigsRequestResourceConfig) (ops []configOp) {
+	for _, c := range configs {
+		ops = append(ops, configOp{c.Name, c.Op, c.Value})
+	}
+	return ops
+}
+
+func replacingOps(configs []kmsg.AlterConfigsRequestResourceConfig) (ops []configOp) {
+	for _, c := range configs {
+		ops = append(ops, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
+	}
+	return ops
+}
+
+// localResults holds the broker's result for each resource of a configuration request: a validation error, errAltered
+// if the broker applied the change itself, or nil if the resource must be forwarded.
+type localResults []error
+
+func (s localResults) anyHandled() bool {
+	return slices.ContainsFunc(s, func(err error) bool { return err != nil })
+}
+
+// incrementalAlterConfigs validates broker settings and applies logger changes locally, and forwards the remaining
+// resources to the controller (KIP-339).
+func (a *brokerAPI) incrementalAlterConfigs(r *network.Request) network.Response {
+	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
+	resources := make([]configResource, len(req.Resources))
+	ops := make([][]configOp, len(req.Resources))
+	for i, resource := range req.Resources {
+		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
+		ops[i] = incrementalOps(resource.Configs)
+	}
+	found := a.preprocess(r, resources, ops, req.ValidateOnly)
+	if !found.anyHandled() {
+		return a.forward(r)
+	}
+	rest := *req
+	rest.Resources = toForward(req.Resources, found)
+	completed := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
+	if len(rest.Resources) > 0 {
+		if failed, ok := a.forwardRest(r, &rest, completed); !ok {
+			return failed
+		}
+	}
+	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
+	resp.ThrottleMillis = completed.ThrottleMillis
+	resp.Resources = found.merge(resources, completed.Resources)
+	return network.Reply(resp)
+}
+
+// alterConfigs is the non-incremental form of incrementalAlterConfigs.
+func (a *brokerAPI) alterConfigs(r *network.Request) network.Response {
+	req := r.Msg.(*kmsg.AlterConfigsRequest)
+	resources := make([]configResource, len(req.Resources))
+	ops := make([][]configOp, len(req.Resources))
+	for i, resource := range req.Resources {
+		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
+		ops[i] = replacingOps(resource.Configs)
+	}
+	found := a.preprocess(r, resources, ops, req.ValidateOnly)
+	if !found.anyHandled() {
+		return a.forward(r)
+	}
+	rest := *req
+	rest.Resources = toForward(req.Resources, found)
+	completed := req.ResponseKind().(*kmsg.AlterConfigsResponse)
+	if len(rest.Resources) > 0 {
+		if failed, ok := a.forwardRest(r, &rest, completed); !ok {
+			return failed
+		}
+	}
+	var forwarded []alteredConfig
+	for _, response := range completed.Resources {
+		forwarded = append(forwarded, alteredConfig(response))
+	}
+	resp := alterConfigsResponse(req, found.merge(resources, forwarded))
+	resp.ThrottleMillis = completed.ThrottleMillis
+	return network.Reply(resp)
+}
+
+// toForward returns the resources that have no local result.
+func toForward[T any](resources []T, found localResults) []T {
+	var out []T
+	for i, resource := range resources {
+		if found[i] == nil {
+			out = append(out, resource)
+		}
+	}
+	return out
+}
+
+// merge combines the local results with the controller's, in request order.
+func (s localResults) merge(resources []configResource, forwarded []alteredConfig) []alteredConfig {
+	byResource := make(map[configResource]alteredConfig, len(forwarded))
+	for _, response := range forwarded {
+		byResource[configResource{response.ResourceType, response.ResourceName}] = response
+	}
+	results := make([]alteredConfig, len(resources))
+	for i, resource := range resources {
+		response := &results[i]
+		var known bool
+		if *response, known = byResource[resource]; s[i] != nil || !known {
+			response.ErrorCode, response.ErrorMessage = codeAndMessage(s[i])
+		}
+		response.ResourceType, response.ResourceName = resource.kind, resource.name
+	}
+	return results
+}
+
+func codeAndMessage(err error) (int16, *string) {
+	if errors.Is(err, errAltered) {
+		return 0, nil
+	}
+	if err == nil {
+		err = kerr.UnknownServerError // missing from the controller's response
+	}
+	message := err.Error()
+	var plain *kerr.Error
+	if errors.As(err, &plain) && message == plain.Error() {
+		message = plain.Description
+	}
+	return protocolError(err).Code, &message
+}
+
+// forwardRest forwards rest to the controller and decodes the response into resp. On failure it returns false and an
+// error response for the whole request.
+func (a *brokerAPI) forwardRest(
+	r *network.Request, rest kmsg.Request, resp kmsg.Response,
+) (failed network.Response, ok bool) {
+	rest.SetVersion(r.Version)
+	resp.SetVersion(r.Version)
+	frame := wire.AppendRequestHeader(nil, r.Key, r.Version, r.CorrelationID, &r.ClientID, rest.IsFlexible())
+	response, err := a.forwardFrame(r, rest.AppendTo(frame))
+	if err != nil {
+		return notForwarded(r, err), false
+	}
+	_, body, err := wire.DecodeResponseHeader(response, r.Key, resp.IsFlexible())
+	if err == nil {
+		err = resp.ReadFrom(body)
+	}
+	if err != nil {
+		return notForwarded(r, err), false
+	}
+	return network.Response{}, true
+}
+
+// preprocess validates the resources as far as possible without the controller.
+func (a *brokerAPI) preprocess(
+	r *network.Request, resources []configResource, ops [][]configOp, validateOnly bool,
+) localResults {
+	named := map[configResource]int{}
+	for _, resource := range resources {
+		named[resource]++
+	}
+	found := make(localResults, len(resources))
+	for i, resource := range resources {
+		if named[resource] > 1 {
+			found[i] = describe(kerr.InvalidRequest, "each resource may be named once")
+		} else {
+			found[i] = a.preprocessResource(r, resource, ops[i], validateOnly)
+		}
+	}
+	return found
+}
+
+func (a *brokerAPI) preprocessResource(
+	r *network.Request, resource configResource, ops []configOp, validateOnly bool,
+) error {
+	if err := checkOps(ops); err != nil {
+		return err
+	}
+	switch resource.kind {
+	case kmsg.ConfigResourceTypeTopic, kmsg.ConfigResourceTypeClientMetrics, kmsg.ConfigResourceTypeGroupConfig:
+		return nil
+	case kmsg.ConfigResourceTypeBroker:
+		if !authorizeCluster(r, security.AlterConfigs) {
+			return kerr.ClusterAuthorizationFailed
+		}
+		if resource.name != "" {
+			if err := a.namesThisBroker(resource.name); err != nil {
+				return err
+			}
+		}
+		view := configView{a.image(), a.Config, nodeLoggers{id: a.ID}}
+		return view.checkBrokerChange(resource.name, ops, r.Key, a.CheckSecurity)
+	case kmsg.ConfigResourceTypeBrokerLogger:
+		if !authorizeCluster(r, security.AlterConfigs) {
+			return kerr.ClusterAuthorizationFailed
+		}
+		if r.Key == int16(kmsg.AlterConfigs) {
+			break
+		}
+		return nodeLoggers{a.ID, a.LogLevel}.alter(resource.name, ops, validateOnly)
+	}
+	return describe(kerr.InvalidRequest, "Unknown resource type %d", int8(resource.kind))
+}
+
+// checkOps rejects duplicate setting names, and null values except for DELETE.
+func checkOps(ops []configOp) error {
+	named := map[string]bool{}
+	for _, op := range ops {
+		if named[op.name] {
+			return describe(kerr.InvalidRequest, "%s is given twice", op.name)
+		}
+		named[op.name] = true
+		if op.value == nil && op.op != kmsg.IncrementalAlterConfigOpDelete {
+			return describe(kerr.InvalidRequest, "Null value not supported for : %s; use DELETE to restore the default",
+				op.name)
+		}
+	}
+	return nil
+}
+
+func (a *brokerAPI) namesThisBroker(name string) error {
+	id, err := strconv.ParseInt(name, 10, 32)
+	if err != nil {
+		return describe(kerr.InvalidRequest, "broker id must be a number, not %q", name)
+	}
+	if int32(id) != a.ID {
+		return describe(kerr.InvalidRequest,
+			"broker %d cannot change the configuration of broker %d; send the request to that broker", a.ID, id)
+	}
+	return nil
+}
+
+// SecurityCheck returns an error if the node's listeners cannot be loaded with proposed settings, in which the named TLS
+// and SASL settings differ from the stored ones.
+type SecurityCheck func(proposed config.Layers, changed []string) error
+
+// checkBrokerChange validates a change to the dynamic settings of one broker, or of all if broker is "". key is the
+// API: AlterConfigs replaces all stored values. The node that receives the request from the client validates it,
+// because a forwarding Kafka broker supports other settings than Stele.
+func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, check SecurityCheck) error {
+	stored := v.image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: broker})
+	after := map[string]string{}
+	if key == int16(kmsg.IncrementalAlterConfigs) {
+		maps.Copy(after, stored)
+	}
+	for _, op := range ops {
+		if _, ok := stored[op.name]; ok && op.op == kmsg.IncrementalAlterConfigOpDelete {
+			delete(after, op.name) // also a value from Kafka that Stele would not accept
+			continue
+		}
+		def, err := dynamicSetting(op.name, broker == "")
+		if err != nil {
+			return err
+		}
+		switch op.op {
+		case kmsg.IncrementalAlterConfigOpDelete:
+		case kmsg.IncrementalAlterConfigOpSet:
+			after[op.name] = *op.value
+		case kmsg.IncrementalAlterConfigOpAppend, kmsg.IncrementalAlterConfigOpSubtract:
+			if def.Type != config.List {
+				return describe(kerr.InvalidConfig, "Can't %v to key %s because its type is not LIST.", op.op, op.name)
+			}
+			base, ok := stored[op.name]
+			if !ok && def.Default != nil {
+				base = *def.Default
+			}
+			list := controller.EditList(config.SplitList(base), config.SplitList(*op.value), op.op)
+			after[op.name] = strings.Join(list, ",")
+		default:
+			return describe(kerr.InvalidRequest, "operation %d is not known", op.op)
+		}
+		if value, set := after[op.name]; set {
+			if err := def.Validate(value); err != nil {
+				return describe(kerr.InvalidRequest, "%v", err) // Kafka's code for broker settings
+			}
+			if err := def.CheckChange(value); err != nil {
+				return describe(kerr.InvalidConfig, "%v", err)
+			}
+			if err := v.checkCordoned(broker, op.name, value); err != nil {
+				return err
+			}
+		}
+	}
+	proposed := layers(v.image, v.static, v.loggers.id)
+	if proposed.Broker = after; broker == "" {
+		proposed.Broker, proposed.Cluster = nil, after
+	}
+	if err := proposed.CheckDynamicRules(); err != nil {
+		return describe(kerr.InvalidRequest, "%v", err)
+	}
+	var changed []string
+	for name, value := range after {
+		if d, _ := config.LookupBroker(name); d != nil && d.IsListenerSecurity() && d.Support.Level == config.Effective {
+			if old, ok := stored[name]; !ok || old != value {
+				changed = append(changed, name)
+			}
+		}
+	}
+	// A controller cannot check the files of another node, which keeps its previous settings if they are unusable.
+	if len(changed) > 0 && broker == strconv.Itoa(int(v.loggers.id)) {
+		if err := check(proposed, changed); err != nil {
+			return describe(kerr.InvalidRequest, "%v", err)
+		}
+	}
+	return nil
+}
+
+// checkCordoned rejects a cordoned.log.dirs entry that is not in log.dirs, which would silently have no effect.
+func (v configView) checkCordoned(broker, name, value string) error {
+	if name != "cordoned.log.dirs" || broker != strconv.Itoa(int(v.loggers.id)) {
+		return nil
+	}
+	for _, dir := range config.SplitList(value) {
+		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool {
+			return SameDirectory(dir, path)
+		}) {
+			return describe(kerr.InvalidConfig, "cordoned.log.dirs contains %s, which is not in log.dirs: %s", dir,
+				strings.Join(v.static.LogDirs(), ", "))
+		}
+	}
+	return nil
+}
+
+// dynamicSetting returns a broker setting's definition, or an error if it cannot be changed dynamically at this scope.
+func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
+	def, known := config.LookupBroker(name)
+	switch {
+	case !known:
+		return nil, describe(kerr.InvalidConfig, "Unknown broker config name: %s", name)
+	case def.Scope == config.ReadOnly:
+		return nil, describe(kerr.InvalidRequest,
+			"Cannot update these configs dynamically: %s is read-only and needs a restart of the broker", name)
+	case def.Scope == config.PerBroker && clusterWide:
+		return nil, describe(kerr.InvalidRequest,
+			"Cannot update these configs at default cluster level, broker id must be specified: %s", name)
+	case def.DynamicOnlyPerListener():
+		return nil, describe(kerr.InvalidRequest, "Cannot update %s: %s", name, config.NeedsListenerPrefix)
+	}
+	return def, nil
+}

@@ -1,0 +1,150 @@
+package server
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/security/acl"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// recordAccessChanges records an event for each ACL, credential, token or quota that a request changed. It must never
+// pass on a salt, a salted password or a token's HMAC.
+func recordAccessChanges(r *network.Request, resp kmsg.Response) {
+	done := func(code int16, reason ledger.Reason, info ledger.AccessInfo) {
+		if code == 0 {
+			recordEvent(r, ledger.Entry{Reason: reason, Info: info})
+		}
+	}
+	token := func(code int16, reason ledger.Reason, info ledger.TokenInfo) {
+		if info.Principal, info.Host = r.Principal.String(), r.ClientAddr.String(); code == 0 {
+			recordEvent(r, ledger.Entry{Reason: reason, Info: info})
+		}
+	}
+	switch resp := resp.(type) {
+	case *kmsg.CreateACLsResponse:
+		creations := r.Msg.(*kmsg.CreateACLsRequest).Creations
+		for i, c := range creations[:min(len(creations), len(resp.Results))] {
+			done(resp.Results[i].ErrorCode, ledger.ACLCreated, ledger.AccessInfo{ACL: acl.Format(&acl.Entry{
+				ResourceType: int8(c.ResourceType), ResourceName: c.ResourceName,
+				PatternType: int8(c.ResourcePatternType), Principal: c.Principal, Host: c.Host,
+				Operation: int8(c.Operation), PermissionType: int8(c.PermissionType),
+			})})
+		}
+	case *kmsg.DeleteACLsResponse:
+		for _, result := range resp.Results {
+			for _, m := range result.MatchingACLs {
+				done(m.ErrorCode, ledger.ACLDeleted, ledger.AccessInfo{ACL: acl.Format(&acl.Entry{
+					ResourceType: int8(m.ResourceType), ResourceName: m.ResourceName,
+					PatternType: int8(m.ResourcePatternType), Principal: m.Principal, Host: m.Host,
+					Operation: int8(m.Operation), PermissionType: int8(m.PermissionType),
+				})})
+			}
+		}
+	case *kmsg.AlterUserSCRAMCredentialsResponse:
+		req, codes := r.Msg.(*kmsg.AlterUserSCRAMCredentialsRequest), map[string]int16{}
+		for _, result := range resp.Results {
+			codes[result.User] = result.ErrorCode
+		}
+		mechanisms := map[int8]string{1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
+		for _, d := range req.Deletions {
+			done(codes[d.Name], ledger.CredentialDeleted,
+				ledger.AccessInfo{User: d.Name, Mechanism: mechanisms[d.Mechanism]})
+		}
+		for _, u := range req.Upsertions {
+			done(codes[u.Name], ledger.CredentialSet,
+				ledger.AccessInfo{User: u.Name, Mechanism: mechanisms[u.Mechanism]})
+		}
+	case *kmsg.AlterClientQuotasResponse:
+		req, accepted := r.Msg.(*kmsg.AlterClientQuotasRequest), map[string]bool{}
+		for _, entry := range resp.Entries {
+			accepted[quotaEntityText(entry.Entity)] = entry.ErrorCode == 0 && !req.ValidateOnly
+		}
+		for _, entry := range req.Entries {
+			entity := quotaEntityText(entry.Entity)
+			for _, op := range entry.Ops {
+				info := ledger.AccessInfo{Entity: entity, Quota: op.Key}
+				if !op.Remove {
+					info.Value = strconv.FormatFloat(op.Value, 'f', -1, 64)
+				}
+				if accepted[entity] {
+					done(0, ledger.QuotaChanged, info)
+				}
+			}
+		}
+	case *kmsg.CreateDelegationTokenResponse:
+		token(resp.ErrorCode, ledger.TokenCreated, ledger.TokenInfo{
+			Token: resp.TokenID, Owner: resp.PrincipalType + ":" + resp.PrincipalName, Expiry: resp.ExpiryTimestamp,
+		})
+	case *kmsg.RenewDelegationTokenResponse:
+		token(resp.ErrorCode, ledger.TokenRenewed, ledger.TokenInfo{Expiry: resp.ExpiryTimestamp})
+	case *kmsg.ExpireDelegationTokenResponse:
+		token(resp.ErrorCode, ledger.TokenExpired, ledger.TokenInfo{Expiry: resp.ExpiryTimestamp})
+	}
+}
+
+// quotaEntityText formats an entity of a request or response, with its parts in a fixed order.
+func quotaEntityText[Part kmsg.AlterClientQuotasRequestEntryEntity | kmsg.AlterClientQuotasResponseEntryEntity](
+	entity []Part,
+) string {
+	var parts []string
+	for _, part := range entity {
+		p, name := kmsg.AlterClientQuotasRequestEntryEntity(part), "<default>"
+		if p.Name != nil {
+			name = *p.Name
+		}
+		parts = append(parts, p.Type+"="+name)
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, ",")
+}
+
+// recordClusterChanges records an event for each change that a request made to features, voters, registrations, groups
+// or replica directories.
+func recordClusterChanges(r *network.Request, resp kmsg.Response) {
+	node := func(code int16, reason ledger.Reason, id int32) {
+		if code == 0 {
+			recordEvent(r, ledger.Entry{Reason: reason, Info: ledger.AdminInfo{Node: &id}})
+		}
+	}
+	switch resp := resp.(type) {
+	case *kmsg.UpdateFeaturesResponse:
+		if req := r.Msg.(*kmsg.UpdateFeaturesRequest); resp.ErrorCode == 0 && !req.ValidateOnly {
+			for _, u := range req.FeatureUpdates {
+				recordEvent(r, ledger.Entry{
+					Reason: ledger.FeatureUpdated,
+					Info:   ledger.AdminInfo{Feature: u.Feature, Level: &u.MaxVersionLevel},
+				})
+			}
+		}
+	case *kmsg.AddRaftVoterResponse:
+		node(resp.ErrorCode, ledger.VoterAdded, r.Msg.(*kmsg.AddRaftVoterRequest).VoterID)
+	case *kmsg.RemoveRaftVoterResponse:
+		node(resp.ErrorCode, ledger.VoterRemoved, r.Msg.(*kmsg.RemoveRaftVoterRequest).VoterID)
+	case *kmsg.UnregisterBrokerResponse:
+		node(resp.ErrorCode, ledger.NodeUnregistered, r.Msg.(*kmsg.UnregisterBrokerRequest).BrokerID)
+	case *kmsg.UnregisterControllerResponse:
+		node(resp.ErrorCode, ledger.NodeUnregistered, r.Msg.(*kmsg.UnregisterControllerRequest).ControllerID)
+	case *kmsg.DeleteGroupsResponse:
+		for _, g := range resp.Groups {
+			if g.ErrorCode == 0 {
+				recordEvent(r, ledger.Entry{Group: g.Group, Reason: ledger.GroupRemoved, Info: ledger.AdminInfo{}})
+			}
+		}
+	case *kmsg.AlterReplicaLogDirsResponse:
+		for _, t := range resp.Topics {
+			for _, p := range t.Partitions {
+				if p.ErrorCode == 0 {
+					recordEvent(r, ledger.Entry{
+						Topic: t.Topic, Partition: &p.Partition, Reason: ledger.ReplicaMoveRequested,
+						Info: ledger.AdminInfo{},
+					})
+				}
+			}
+		}
+	}
+}

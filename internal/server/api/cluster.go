@@ -1,0 +1,94 @@
+package server
+
+import (
+	"encoding/json"
+	"math/rand/v2"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network"
+)
+
+// Endpoint types of DescribeCluster.
+const (
+	brokerEndpoints     int8 = 1
+	controllerEndpoints int8 = 2
+)
+
+// describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
+// tagged field wire.TagLedger, the state of tiered storage in wire.TagTier, why partitions have no leader in
+// wire.TagRecovery, and the node's health in wire.TagNodeStatus.
+func (a *brokerAPI) describeCluster(
+	r *network.Request, req *kmsg.DescribeClusterRequest,
+) *kmsg.DescribeClusterResponse {
+	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
+	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, operationsUnknown
+	resp.EndpointType = brokerEndpoints
+	if req.Version >= 1 && req.EndpointType != brokerEndpoints {
+		err := kerr.UnsupportedEndpointType
+		if req.EndpointType == controllerEndpoints {
+			err = kerr.MismatchedEndpointType
+		}
+		resp.ErrorCode, resp.ErrorMessage = err.Code, &err.Description
+		return resp
+	}
+	if requested := wire.LedgerField(&req.UnknownTags); requested != nil {
+		page, err := a.readLedger(r, requested)
+		if resp.ErrorCode = errorCode(err); err != nil {
+			return resp
+		}
+		resp.UnknownTags.Set(wire.TagLedger, page)
+	}
+	if requested := wire.TierField(&req.UnknownTags); requested != nil {
+		status, err := a.describeTier(r, requested)
+		if resp.ErrorCode = errorCode(err); err != nil {
+			return resp
+		}
+		resp.UnknownTags.Set(wire.TagTier, status)
+	}
+	if topic := string(wire.RecoveryField(&req.UnknownTags)); topic != "" {
+		if kafka.ValidTopicName(topic) != "" {
+			resp.ErrorCode = kerr.InvalidRequest.Code
+			return resp
+		}
+		if !authorizeTopic(r, security.Describe, topic) {
+			resp.ErrorCode = kerr.TopicAuthorizationFailed.Code
+			return resp
+		}
+		status, _ := json.Marshal(a.Replicas.RecoveryStatus(topic)) // cannot fail
+		resp.UnknownTags.Set(wire.TagRecovery, status)
+	}
+	if wire.NodeStatusField(&req.UnknownTags) != nil {
+		resp.UnknownTags.Set(wire.TagNodeStatus, a.nodeStatus(r))
+	}
+	image := a.image()
+	resp.ClusterID = a.ClusterID
+	if req.IncludeClusterAuthorizedOperations {
+		resp.ClusterAuthorizedOperations = 0
+		if permitsCluster(r, security.Describe) {
+			resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster)
+		}
+	}
+	var alive []int32
+	for id, registration := range image.Brokers().All() {
+		endpoint, ok := registration.Endpoint(r.Listener)
+		if !ok || registration.Fenced && !req.IncludeFencedBrokers {
+			continue
+		}
+		b := kmsg.NewDescribeClusterResponseBroker()
+		b.NodeID, b.Host, b.Port, b.Rack, b.IsFenced =
+			id, endpoint.Host, int32(endpoint.Port), registration.Rack, registration.Fenced
+		resp.Brokers = append(resp.Brokers, b)
+		if !registration.Fenced {
+			alive = append(alive, id)
+		}
+	}
+	if len(alive) > 0 {
+		resp.ControllerID = alive[rand.IntN(len(alive))]
+	}
+	return resp
+}

@@ -1,0 +1,277 @@
+package server
+
+import (
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// fetchCost estimates the memory in bytes of a Fetch in progress, without the partitions that its session adds.
+func fetchCost(r *network.Request) int64 {
+	entries := len(r.Fetch.ForgottenTopics)
+	for i := range r.Fetch.Topics {
+		entries += max(1, len(r.Fetch.Topics[i].Partitions))
+	}
+	return int64(network.RequestCost + r.Size + entries*network.PartitionCost)
+}
+
+// handleFetch serves a Fetch request. The response refers to ranges of segment files, which stay open until it is sent.
+//
+// Versions: v5 log start offset; v7 sessions (KIP-227); v9 leader epoch; v10 zstd; v11 rack and preferred replica; v12
+// last fetched epoch and diverging epoch; v13 topic ids; v15 replica state; v16 leader endpoints (KIP-951).
+func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
+	req := r.Fetch
+	sessions := a.sessions
+	if r.FromBroker() {
+		sessions = a.brokerSessions
+	}
+	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*network.PartitionCost
+	if err := r.Hold(cost, true); err != nil {
+		return network.CloseConnection(err)
+	}
+	r.ReleaseBody()
+	resp := &wire.FetchResponse{Version: req.Version}
+	release := func() {}
+	follower := req.ReplicaID >= 0 && authorizeNode(r)
+	if isRepair(r, req) {
+		r.ExemptFromQuotas()
+	}
+	maxBytes, withinQuota := r.AdmitFetch()
+	req.MaxBytes = min(req.MaxBytes, maxBytes)
+	if !withinQuota && req.SessionEpoch == initialSessionEpoch {
+		req.SessionEpoch = finalSessionEpoch // a new session would need a response with every partition
+	}
+	if session, err := sessions.begin(req, fetcher{r.Principal, follower}); err != nil {
+		resp.ErrorCode = sessionErrorCode(err)
+	} else if withinQuota {
+		release = a.fetch(r, req, resp, session)
+	} else {
+		resp.SessionID = session.sessionID
+	}
+	if r.Metered() && withinQuota {
+		r.ChargeFetch(resp.Size())
+	}
+	resp.ThrottleMillis = r.Charge()
+	// The read results, about half of the cost, stay in memory until the response is sent.
+	if !r.TrySending(cost/2 + int64(resp.BufferSize())) {
+		resp.NoCopy = true
+		if err := r.ReuseOrAwaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
+			release()
+			return network.CloseConnection(err)
+		}
+	}
+	frame, err := resp.Append(r.CorrelationID)
+	if err != nil {
+		release()
+		return network.CloseConnection(err)
+	}
+	return network.ReplySegments(frame, release)
+}
+
+// isRepair reports whether another broker fetches to repair a damaged segment. As for replication, CLUSTER_ACTION
+// suffices.
+func isRepair(r *network.Request, req *kmsg.FetchRequest) bool {
+	return req.ReplicaID == core.DebugConsumerID && r.FromBroker()
+}
+
+// fetch fills resp. The segment files that it refers to stay valid until release is called.
+func (a *brokerAPI) fetch(
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext,
+) (release func()) {
+	query := replica.FetchRequest{
+		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
+		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
+		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
+		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID, Idle: session.idle(),
+	}
+	ctx := r.Context()
+	r.StartClock()
+	for {
+		var rejected map[int]error
+		if query.Partitions, rejected = a.admitFetch(r, req, session); len(rejected) > 0 {
+			query.MaxWait = 0 // return errors without waiting for other partitions
+		}
+		result := a.Replicas.Fetch(ctx, query)
+		r.DiscountWait(result.Waited)
+		if !result.Interrupted {
+			a.fetchResponse(r, req, resp, session, rejected, result)
+			return result.Release
+		}
+		query.MaxWait -= result.Waited
+		session.addActivated()
+	}
+}
+
+func sessionErrorCode(err error) int16 {
+	switch {
+	case errors.Is(err, errSessionNotFound):
+		return kerr.FetchSessionIDNotFound.Code
+	case errors.Is(err, errSessionEpochInvalid):
+		return kerr.InvalidFetchSessionEpoch.Code
+	case errors.Is(err, errSessionTopicID):
+		return kerr.FetchSessionTopicIDError.Code
+	}
+	return kerr.UnknownServerError.Code
+}
+
+// admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
+// by target index.
+func (a *brokerAPI) admitFetch(
+	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
+) ([]replica.FetchPartition, map[int]error) {
+	image := a.image()
+	clusterDenied := req.ReplicaID >= 0 && !session.follower
+	rejected := map[int]error{}
+	admitted := make([]replica.FetchPartition, 0, len(session.targets))
+	for i := range session.targets {
+		t := &session.targets[i]
+		name := t.topic
+		if t.topicID != ([16]byte{}) {
+			topic, ok := image.TopicByID(t.topicID)
+			if ok && t.name != topic.Name {
+				session.setTopicName(t, topic.Name)
+			}
+			name = t.name // a session keeps the name of a deleted topic
+		}
+		switch {
+		case clusterDenied:
+			rejected[i] = kerr.TopicAuthorizationFailed
+		case req.Version >= 13 && name == "":
+			rejected[i] = kerr.UnknownTopicID
+		case req.ReplicaID < 0 && !isRepair(r, req) && !authorizeConsume(r, name):
+			rejected[i] = kerr.TopicAuthorizationFailed
+		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
+			rejected[i] = kerr.UnsupportedCompressionType
+		default:
+			if _, ok := image.Partition(name, t.partition); !ok {
+				rejected[i] = kerr.UnknownTopicOrPartition
+				continue
+			}
+			admitted = append(admitted, replica.FetchPartition{
+				Topic: name, TopicID: kafka.UUID(t.topicID), Partition: t.partition,
+				CurrentLeaderEpoch: t.currentLeaderEpoch,
+				FetchOffset:        t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch,
+				LogStartOffset: t.logStartOffset,
+				MaxBytes:       int(t.maxBytes), LastBatch: t.lastBatch,
+			})
+		}
+	}
+	return admitted, rejected
+}
+
+// zstdFetch is the first Fetch version that supports zstd (KIP-110).
+const zstdFetch = 10
+
+// usesZstd reports whether the topic has compression.type=zstd. Batches that producers compressed with zstd in other
+// topics are not detected.
+func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
+	stored := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
+	return layers(image, a.Config, a.ID).Topic(stored).String("compression.type") == "zstd"
+}
+
+// fetchResponse builds the response, grouping consecutive partitions of the same topic.
+func (a *brokerAPI) fetchResponse(
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, rejected map[int]error,
+	result *replica.FetchResult,
+) {
+	resp.SessionID = session.sessionID
+	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
+	next := 0
+	for i := range session.targets {
+		t := &session.targets[i]
+		p := emptyFetchPartition(t.partition)
+		if err := rejected[i]; err != nil {
+			p.ErrorCode = errorCode(err)
+		} else {
+			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
+			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 && !isRepair(r, req) {
+				a.recordOutOfRange(r, result.Partitions[next].Err)
+			}
+			next++
+		}
+		seen := fetched{
+			key: t.fetchKey, bytes: p.Range.Length, failed: p.ErrorCode != 0, highWatermark: p.HighWatermark,
+			logStartOffset: p.LogStartOffset,
+			redirected:     p.PreferredReadReplica >= 0 || p.DivergingEpoch.Epoch >= 0,
+		}
+		if !session.include(seen) {
+			continue
+		}
+		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != t.topic || resp.Topics[n-1].TopicID != t.topicID {
+			resp.Topics = append(resp.Topics, wire.FetchResponseTopic{Topic: t.topic, TopicID: t.topicID})
+		}
+		topic := &resp.Topics[len(resp.Topics)-1]
+		topic.Partitions = append(topic.Partitions, p)
+	}
+	if req.Version >= 16 {
+		resp.Brokers = endpoints.found
+	}
+}
+
+func emptyFetchPartition(partition int32) wire.FetchResponsePartition {
+	p := wire.FetchResponsePartition{FetchResponseTopicPartition: kmsg.NewFetchResponseTopicPartition()}
+	p.Partition = partition
+	p.HighWatermark, p.LastStableOffset, p.LogStartOffset, p.PreferredReadReplica = -1, -1, -1, -1
+	p.RecordBatches = []byte{}
+	return p
+}
+
+func fillFetchPartition(
+	p *wire.FetchResponsePartition, f *replica.FetchedPartition, req *kmsg.FetchRequest, endpoints *leaderEndpoints,
+) {
+	p.HighWatermark, p.LastStableOffset, p.LogStartOffset = f.HighWatermark, f.LastStableOffset, f.LogStartOffset
+	p.PreferredReadReplica = f.PreferredReadReplica
+	if f.Err != nil {
+		p.ErrorCode = storageErrorBefore(6, req.Version, errorCode(f.Err))
+		if current, ok := currentLeader(f.Err); ok && req.Version >= 16 {
+			p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = current.Leader, current.Epoch
+			endpoints.add(current.Leader)
+		}
+		return
+	}
+	if f.HasDiverging {
+		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = f.DivergingEpoch.Epoch, f.DivergingEpoch.Offset
+	}
+	if f.Removal.End > 0 {
+		wire.SetRemoval(&p.FetchResponseTopicPartition, f.Removal.End, f.Removal.ID)
+	}
+	if f.Records.Length > 0 {
+		p.Range = wire.FileRange{File: f.Records.File, Position: f.Records.Position, Length: f.Records.Length}
+	}
+	if core.Isolation(req.IsolationLevel) == core.ReadCommitted {
+		p.AbortedTransactions = abortedOf(f.AbortedTxns)
+	}
+}
+
+func abortedOf(txns []log.AbortedTxn) []kmsg.FetchResponseTopicPartitionAbortedTransaction {
+	aborted := make([]kmsg.FetchResponseTopicPartitionAbortedTransaction, 0, len(txns))
+	for _, txn := range txns {
+		a := kmsg.NewFetchResponseTopicPartitionAbortedTransaction()
+		a.ProducerID, a.FirstOffset = txn.ProducerID, txn.FirstOffset
+		aborted = append(aborted, a)
+	}
+	return aborted
+}
+
+// currentLeader returns the leader hint in a not-leader or fenced-epoch error.
+func currentLeader(err error) (core.LeaderAndEpoch, bool) {
+	var elsewhere *core.NotLeaderOrFollowerError
+	var fenced *core.FencedLeaderEpochError
+	switch {
+	case errors.As(err, &elsewhere):
+		return elsewhere.Current, true
+	case errors.As(err, &fenced):
+		return fenced.Current, true
+	}
+	return core.LeaderAndEpoch{}, false
+}

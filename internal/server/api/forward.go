@@ -1,0 +1,129 @@
+package server
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/network"
+)
+
+// forwardTimeout bounds the wait for the active controller.
+const forwardTimeout = 60 * time.Second
+
+// applyTimeout bounds the wait for this broker to apply a change that the controller has committed.
+const applyTimeout = 5 * time.Second
+
+// forward sends a request to the active controller and relays the encoded response, which already has the client's
+// correlation id (KIP-590).
+func (a *brokerAPI) forward(r *network.Request) network.Response {
+	response, err := a.forwardFrame(r, r.Frame())
+	if err != nil {
+		return notForwarded(r, err)
+	}
+	if r.Charge() > 0 { // the response must be encoded again, with this broker's throttle time
+		if resp, err := decodeForwarded(r, response); err == nil {
+			return network.Reply(resp).Muting(mutationThrottle(r, response))
+		}
+	}
+	if err := r.AwaitSending(int64(len(response))); err != nil {
+		return network.CloseConnection(err)
+	}
+	frame := kbin.AppendInt32(make([]byte, 0, 4+len(response)), int32(len(response)))
+	frame = append(frame, response...)
+	return network.ReplySegments(wire.Segments{
+		List: []wire.Segment{{Bytes: frame}}, Total: len(frame),
+	}, nil).Muting(mutationThrottle(r, response))
+}
+
+// decodeForwarded decodes the controller's response to r.
+func decodeForwarded(r *network.Request, response []byte) (kmsg.Response, error) {
+	_, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible())
+	if err != nil {
+		return nil, err
+	}
+	resp := r.Msg.ResponseKind()
+	return resp, resp.ReadFrom(body)
+}
+
+// mutationThrottle returns the throttle time of an encoded response to an API under the controller mutation quota. It
+// is the first field in all of them.
+func mutationThrottle(r *network.Request, response []byte) time.Duration {
+	switch kmsg.Key(r.Key) {
+	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions:
+		_, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible())
+		if err != nil || len(body) < 4 {
+			return 0
+		}
+		return time.Duration(int32(binary.BigEndian.Uint32(body))) * time.Millisecond
+	}
+	return 0
+}
+
+// forwardFrame sends an encoded request, without its size prefix, to the active controller on behalf of r's client.
+// It returns the encoded response once this broker has applied the change.
+func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(r.DetachedContext(), forwardTimeout)
+	defer cancel()
+	before := a.image()
+	response, err := a.Broker.Forward(ctx, broker.Forwarded{
+		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
+		DelegationToken: r.DelegationToken, Disconnected: r.Context().Done(),
+		OnDenials: func(field []byte) { auditForwardedDenials(r, field) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	recordForwardedChanges(r, before, response.Frame)
+	if changesMetadata(r.Key) {
+		a.awaitApplied(r, response.MetadataOffset)
+	}
+	return response.Frame, nil
+}
+
+// changesMetadata reports whether a forwarded API can change the cluster. The others must not wait for a lagging
+// broker, because operators use them to find out why it lags.
+func changesMetadata(key int16) bool {
+	return key != kmsg.DescribeQuorum.Int16() && key != kmsg.ListPartitionReassignments.Int16()
+}
+
+// awaitApplied waits until this broker has applied the metadata log up to offset, so that the client's next request
+// finds what it has changed. That includes the cause of a rejection such as TOPIC_ALREADY_EXISTS.
+//
+// The change is committed whether or not this broker catches up. The wait therefore ends well before the client would
+// time out and take the change for failed.
+func (a *brokerAPI) awaitApplied(r *network.Request, offset int64) {
+	wait := applyTimeout
+	if timed, ok := r.Msg.(interface{ Timeout() int32 }); ok && timed.Timeout() > 0 {
+		left := time.Duration(timed.Timeout())*time.Millisecond - time.Since(r.Received)
+		wait = min(wait, left/2)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), wait)
+	defer cancel()
+	if err := a.Broker.AwaitApplied(ctx, offset); errors.Is(err, context.DeadlineExceeded) {
+		r.Logger().Warn("a change is committed, but this broker has not applied it yet; its clients may still see the old state",
+			"api", kmsg.NameForKey(r.Key), "committedOffset", offset, "appliedOffset", a.image().Offset())
+	}
+}
+
+// notForwarded returns the error response for a request that could not be forwarded.
+func notForwarded(r *network.Request, err error) network.Response {
+	if errors.Is(err, broker.ErrVersionUnknownToController) {
+		return network.CloseConnection(err) // makes the client renegotiate API versions
+	}
+	if errors.Is(err, broker.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
+		err = kerr.RequestTimedOut
+	} else if errors.Is(err, kerr.MessageTooLarge) {
+		err = kerr.MessageTooLarge
+	} else {
+		err = kerr.UnknownServerError
+	}
+	return network.Reply(failedResponse(r.Msg, err))
+}

@@ -1,0 +1,156 @@
+package server
+
+import (
+	"crypto/subtle"
+	"log/slog"
+	"net"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/server/clientmetrics"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/sharepartition"
+	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// Node holds the broker components that the handlers use.
+type Node struct {
+	ID        int32
+	ClusterID string
+	Config    *config.Broker
+	Broker    *broker.Broker
+	Replicas  *replica.Manager
+	Tier      *tier.Manager // nil without tiered storage
+	Groups    *coordinator.Runtime
+	Txns      *coordinator.Transactions
+	Txn       *broker.TxnChannel
+	Ledger    *ledger.Ledger
+	Logger    *slog.Logger
+	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
+	Now       func() time.Time // nil: time.Now
+
+	Shares           *sharefetch.Manager
+	ShareCoordinator *coordinator.Shares
+	ShareChannel     *broker.ShareChannel
+
+	ClientMetrics *clientmetrics.Receiver // nil without client telemetry
+
+	CheckSecurity SecurityCheck
+	Status        func(*wire.NodeStatus) // adds the state of the controller and the listeners; optional
+
+	SessionMemory int // bytes; max.incremental.fetch.session.cache.bytes
+}
+
+// BrokerAPI serves broker listeners. It is created before the broker, because listeners must be bound before their
+// addresses can be registered. Early requests wait for Open.
+type BrokerAPI struct {
+	opened chan struct{}
+	node   *brokerAPI
+}
+
+// NewBrokerAPI returns a BrokerAPI whose requests wait until Open is called.
+func NewBrokerAPI() *BrokerAPI { return &BrokerAPI{opened: make(chan struct{})} }
+
+// Open starts serving requests with node. It must be called once.
+func (b *BrokerAPI) Open(node Node) {
+	if node.Now == nil {
+		node.Now = time.Now
+	}
+	if node.LogLevel == nil {
+		node.LogLevel = new(slog.LevelVar)
+	}
+	slots := node.Config.Int("max.incremental.fetch.session.cache.slots")
+	b.node = &brokerAPI{
+		Node:           node,
+		sessions:       newFetchSessions(slots, node.SessionMemory, node.Now),
+		brokerSessions: newFetchSessions(slots, node.SessionMemory, node.Now),
+		creating:       newTopicCreation(node.Broker, node.Config, node.Logger),
+	}
+	close(b.opened)
+}
+
+// Close stops background topic creation and waits for it.
+func (b *BrokerAPI) Close() {
+	select {
+	case <-b.opened:
+		b.node.creating.stop()
+	default:
+	}
+}
+
+// IsBroker reports whether claimed matches a broker's current registration. It is false until the API is open.
+func (b *BrokerAPI) IsBroker(claimed wire.BrokerIdentity) bool {
+	select {
+	case <-b.opened:
+		registered, ok := b.node.image().Broker(claimed.ID)
+		return ok && subtle.ConstantTimeCompare(registered.IncarnationID[:], claimed.Incarnation[:]) == 1
+	default:
+		return false
+	}
+}
+
+// brokerAPI holds the handlers of client listeners.
+type brokerAPI struct {
+	Node
+	sessions       *fetchSessions
+	brokerSessions *fetchSessions // separate, so that clients cannot evict followers
+	creating       *topicCreation
+}
+
+// image returns the latest metadata image that this broker has applied.
+func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
+
+// internalTopics lists the topics that clients may read but not write.
+var internalTopics = map[string]bool{
+	kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true,
+}
+
+// leaderEndpoints collects the endpoints of the leaders named in a response, which saves the client a Metadata request
+// (KIP-951).
+type leaderEndpoints struct {
+	image    *metadata.Image
+	listener string
+	seen     map[int32]bool
+	found    []kmsg.FetchResponseBroker
+}
+
+func (l *leaderEndpoints) add(id int32) {
+	if id < 0 || l.seen[id] {
+		return
+	}
+	if l.seen == nil {
+		l.seen = map[int32]bool{}
+	}
+	l.seen[id] = true
+	registration, ok := l.image.Broker(id)
+	if !ok {
+		return
+	}
+	endpoint, ok := registration.Endpoint(l.listener)
+	if !ok {
+		return
+	}
+	node := kmsg.NewFetchResponseBroker()
+	node.NodeID, node.Host, node.Port, node.Rack = id, endpoint.Host, int32(endpoint.Port), rackOf(registration)
+	l.found = append(l.found, node)
+}
+
+func rackOf(b *metadata.BrokerRegistration) *string { return b.Rack }
+
+// hostText formats an address as Java does: /10.0.0.1.
+func hostText(addr net.IP) string { return "/" + addr.String() }
+
+func textOrNil(text string) *string {
+	if text == "" {
+		return nil
+	}
+	return &text
+}

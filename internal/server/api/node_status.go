@@ -1,0 +1,114 @@
+package server
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// nodeStatus serves the tagged field wire.TagNodeStatus. Its details require DESCRIBE on the cluster.
+func (a *brokerAPI) nodeStatus(r *network.Request) []byte {
+	status := wire.NodeStatus{Node: a.ID, MetadataLagMs: a.Broker.MetadataLag().Milliseconds()}
+	if status.Denied = !permitsCluster(r, security.Describe); !status.Denied {
+		for name := range a.image().Topics().All() {
+			if !permitsTopic(r, security.Describe, name) {
+				status.HiddenTopics++
+			}
+		}
+		status.OldTransactions = slices.DeleteFunc(a.Replicas.OldTransactions(), func(tp kafka.TopicPartition) bool {
+			return !permitsTopic(r, security.Describe, tp.Topic)
+		})
+		status.DamagedSegments = int(a.Replicas.ScrubStats().Damaged)
+		a.addDamageAndDiscarded(r, &status)
+		if a.Status != nil {
+			a.Status(&status)
+		}
+	}
+	encoded, _ := json.Marshal(status) // cannot fail
+	return encoded
+}
+
+// addDamageAndDiscarded lists the records that are damaged or discarded, in the topics that the client may describe.
+func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *wire.NodeStatus) {
+	for _, d := range a.Replicas.Damaged() {
+		if len(status.Damaged) < wire.MaxListed && permitsTopic(r, security.Describe, d.Topic) {
+			status.Damaged = append(status.Damaged, wire.DamagedRange(d))
+		}
+	}
+	paused := broker.Settings(a.image(), a.Config, a.ID).Long(metadata.RetentionPauseSetting)
+	if paused > time.Now().UnixMilli() {
+		status.RetentionPausedUntil = paused
+	}
+	grace := broker.Grace(a.image(), a.Config, a.ID)
+	var losses, requested []wire.Discarded
+	add := func(all []log.Discarded, remote bool) {
+		for _, d := range all {
+			shown := wire.Discarded{
+				Topic: d.Topic, Partition: d.Partition, From: d.From, To: d.To, Bytes: d.Bytes, Time: d.Time,
+				Until: grace.End(d.Time), Cause: d.Cause, Requested: d.Requested, Remote: remote, Location: d.Dir,
+				Lost: d.Lost,
+			}
+			switch {
+			case !permitsTopic(r, security.Describe, d.Topic):
+			case d.Requested:
+				requested = append(requested, shown)
+			default:
+				losses = append(losses, shown)
+			}
+		}
+	}
+	if a.Tier != nil {
+		add(a.Tier.Discarded(), true)
+	}
+	add(a.Replicas.Discarded(), false)
+	all := append(losses, requested...)
+	status.Discarded = all[:min(len(all), wire.MaxListed)]
+	status.MoreDiscarded = len(all) - len(status.Discarded)
+}
+
+// maxLagLookups limits the offsets of one ListOffsets request whose timestamps are read from disk.
+const maxLagLookups = 20_000
+
+// addOffsetTimes serves wire.SetLagOffsets for a partition whose high watermark is in result. It returns how many of
+// the allowed lookups it made.
+func (a *brokerAPI) addOffsetTimes(
+	topic string, requested *kmsg.ListOffsetsRequestTopicPartition, result *kmsg.ListOffsetsResponseTopicPartition,
+	allowed int,
+) int {
+	offsets, ok := wire.LagOffsets(requested, allowed)
+	if !ok || result.ErrorCode != 0 {
+		return 0
+	}
+	p, err := a.Replicas.Partition(topic, requested.Partition)
+	if err != nil {
+		return 0
+	}
+	var times wire.OffsetTimes
+	times.LogStart, times.LocalStart = p.NextTimestamps(offsets, result.Offset, func(timestamp int64, found bool) {
+		if !found {
+			timestamp = wire.TimeNoRecord
+		}
+		times.Timestamps = append(times.Timestamps, timestamp)
+	})
+	wire.SetOffsetTimes(result, times)
+	return len(offsets)
+}
+
+// measuresLag reports whether a broker sent this topic for its lag metrics. Brokers need only CLUSTER_ACTION.
+func measuresLag(r *network.Request, topic *kmsg.ListOffsetsRequestTopic) bool {
+	if len(topic.Partitions) == 0 {
+		return false
+	}
+	_, ok := wire.LagOffsets(&topic.Partitions[0], 0)
+	return ok && permitsCluster(r, security.ClusterAction)
+}

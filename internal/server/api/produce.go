@@ -1,0 +1,314 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// produceSlot maps one partition of a Produce request to its result.
+type produceSlot struct {
+	topic     string // empty if the topic id is unknown
+	partition int32
+	err       error
+	pending   int // index in the replica manager's results; -1 if rejected earlier
+}
+
+// handleProduce appends the request's batches in order and returns a response that completes when acks is satisfied. It
+// blocks only to verify a transaction's first batch in a partition with the coordinator, so that later requests cannot
+// overtake that batch.
+//
+// Versions: v3 record batch v2; v7 zstd; v8 per-record errors; v10 leader hints (KIP-951); v12 KIP-890; v13 topic ids.
+func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
+	req := r.Produce
+	cost, responseSize := produceCost(r)
+	if err := r.Hold(cost, false); err != nil {
+		return network.CloseConnection(err)
+	}
+	slots, partitions := a.admitProduce(r, req)
+	appends := replica.ProduceRequest{
+		Acks: req.Acks, Timeout: time.Duration(req.TimeoutMillis) * time.Millisecond, Origin: log.OriginClient,
+		Version: req.Version, Partitions: partitions,
+	}
+	if req.TransactionID != nil {
+		r.ReleaseAdmission()
+		if err := a.admitTransaction(r, &appends, *req.TransactionID); err != nil {
+			for i := range slots {
+				slots[i].err, slots[i].pending = err, -1
+			}
+			appends.Partitions = nil
+		}
+		r.StartClock()
+		defer r.ShrinkHold(cost - int64(r.Size))
+	}
+	delayed := a.Replicas.Produce(appends)
+	for i := range req.Topics {
+		for k := range req.Topics[i].Partitions {
+			req.Topics[i].Partitions[k].Records = nil // would keep the frame alive during replication
+		}
+	}
+	r.ReleaseBody()
+	return network.Later(delayed.Done(), func() network.Response {
+		resp := a.produceResponse(r, req, slots, delayed.Results())
+		throttle := delayed.Throttle().Truncate(time.Millisecond)
+		resp.ThrottleMillis = int32(throttle / time.Millisecond)
+		switch {
+		case req.Acks != 0 && produceFailed(resp):
+			return network.ReplySized(resp, network.SizeOf(resp)).Muting(throttle)
+		case req.Acks != 0:
+			return network.ReplySized(resp, responseSize).Muting(throttle)
+		case produceFailed(resp):
+			return network.CloseConnection(errUnacknowledged)
+		}
+		return network.NoReply().Muting(throttle)
+	})
+}
+
+// produceCost estimates, in bytes, the memory of a waiting Produce request and its encoded response without errors.
+func produceCost(r *network.Request) (cost, responseSize int64) {
+	const encodedEntry = 40
+	entries, names := 0, 0
+	for i := range r.Produce.Topics {
+		entries += 1 + len(r.Produce.Topics[i].Partitions)
+		names += len(r.Produce.Topics[i].Topic)
+	}
+	cost = int64(network.RequestCost + len(r.ClientID) + names + entries*network.PartitionCost)
+	if r.Produce.TransactionID != nil {
+		cost += int64(r.Size) // the records are kept while the transaction is verified
+	}
+	return cost, int64(names + (1+entries)*encodedEntry)
+}
+
+// errUnacknowledged closes the connection, which is the only way to report an error with acks=0.
+var errUnacknowledged = errors.New("a produce with acks=0 failed")
+
+// admitProduce runs the checks that do not need the log. Their order determines which error the client sees.
+func (a *brokerAPI) admitProduce(
+	r *network.Request, req *kmsg.ProduceRequest,
+) ([]produceSlot, []replica.ProducePartition) {
+	image := a.image()
+	var slots []produceSlot
+	var partitions []replica.ProducePartition
+	unauthorizedID := a.transactionUnauthorized(r, req)
+	for i := range req.Topics {
+		topic := &req.Topics[i]
+		name, topicErr := topic.Topic, error(nil)
+		if req.Version >= 13 {
+			if found, ok := image.TopicByID(topic.TopicID); ok {
+				name = found.Name
+			} else {
+				name, topicErr = "", kerr.UnknownTopicID
+			}
+		}
+		switch {
+		case unauthorizedID:
+			topicErr = kerr.TransactionalIDAuthorizationFailed
+		case topicErr == nil && !authorizeProduce(r, name):
+			topicErr = kerr.TopicAuthorizationFailed
+		}
+		for k := range topic.Partitions {
+			p := &topic.Partitions[k]
+			slot := produceSlot{topic: name, partition: p.Partition, err: topicErr, pending: -1}
+			if slot.err == nil {
+				slot.err = a.admitPartition(r, req, name, p)
+			}
+			if slot.err == nil {
+				slot.pending = len(partitions)
+				partitions = append(partitions, replica.ProducePartition{
+					Topic: name, TopicID: topic.TopicID, Partition: p.Partition, Records: p.Records,
+				})
+			}
+			slots = append(slots, slot)
+		}
+	}
+	return slots, partitions
+}
+
+// transactionUnauthorized reports whether the request has transactional records without an authorized transactional id.
+// Control batches are skipped here, because batch validation rejects them.
+func (a *brokerAPI) transactionUnauthorized(r *network.Request, req *kmsg.ProduceRequest) bool {
+	for i := range req.Topics {
+		for k := range req.Topics[i].Partitions {
+			batch, err := record.SplitProduce(req.Topics[i].Partitions[k].Records)
+			if err == nil && batch.IsTransactional() && !batch.IsControl() {
+				return req.TransactionID == nil ||
+					!r.Authorize(security.Write, security.Resource{
+						Type: security.TransactionalID, Name: *req.TransactionID,
+					})
+			}
+		}
+	}
+	return false
+}
+
+// admitTransaction verifies transactional batches with the transaction coordinator (KIP-890).
+func (a *brokerAPI) admitTransaction(
+	r *network.Request, appends *replica.ProduceRequest, transactionalID string,
+) error {
+	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
+	defer cancel()
+	return a.Replicas.AdmitTransaction(ctx, appends, transactionalID)
+}
+
+func (a *brokerAPI) admitPartition(
+	r *network.Request, req *kmsg.ProduceRequest, topic string, p *kmsg.ProduceRequestTopicPartition,
+) error {
+	if _, ok := a.image().Partition(topic, p.Partition); !ok {
+		return kerr.UnknownTopicOrPartition
+	}
+	batch, err := record.SplitProduce(p.Records)
+	switch {
+	case err != nil:
+		return err
+	case batch.Codec() == record.Zstd && req.Version < 7:
+		return kerr.UnsupportedCompressionType
+	case req.Acks < -1 || req.Acks > 1:
+		return kerr.InvalidRequiredAcks
+	case internalTopics[topic]:
+		return checkInternalProduce(r)
+	}
+	return nil
+}
+
+func (a *brokerAPI) produceResponse(
+	r *network.Request, req *kmsg.ProduceRequest, slots []produceSlot, results []replica.ProduceResult,
+) *kmsg.ProduceResponse {
+	resp := req.ResponseKind().(*kmsg.ProduceResponse)
+	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
+	next := 0
+	for i := range req.Topics {
+		topic := &req.Topics[i]
+		out := kmsg.NewProduceResponseTopic()
+		out.Topic, out.TopicID = topic.Topic, topic.TopicID
+		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, 0, len(topic.Partitions))
+		for range topic.Partitions {
+			slot := &slots[next]
+			next++
+			p := kmsg.NewProduceResponseTopicPartition()
+			p.Partition, p.BaseOffset, p.LogAppendTime, p.LogStartOffset = slot.partition, -1, -1, -1
+			err := slot.err
+			if slot.pending >= 0 {
+				result := &results[slot.pending]
+				p.BaseOffset, p.LogAppendTime, p.LogStartOffset, err =
+					result.BaseOffset, result.LogAppendTime, result.LogStartOffset, result.Err
+			}
+			if err != nil {
+				describeProduceError(&p, err)
+				p.ErrorCode = storageErrorBefore(4, req.Version, p.ErrorCode)
+				p.ErrorCode = transactionErrorBefore(req.Version, p.ErrorCode)
+				if p.LogStartOffset < 0 && !(slot.pending >= 0 && results[slot.pending].Rejected) {
+					p.LogStartOffset = a.logStartForError(p.ErrorCode, slot)
+				}
+				var elsewhere *core.NotLeaderOrFollowerError
+				if errors.As(err, &elsewhere) && req.Version >= 10 {
+					p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch =
+						elsewhere.Current.Leader, elsewhere.Current.Epoch
+					endpoints.add(elsewhere.Current.Leader)
+				}
+			}
+			out.Partitions = append(out.Partitions, p)
+		}
+		resp.Topics = append(resp.Topics, out)
+	}
+	if req.Version >= 10 {
+		for _, node := range endpoints.found {
+			b := kmsg.NewProduceResponseBroker()
+			b.NodeID, b.Host, b.Port, b.Rack = node.NodeID, node.Host, node.Port, node.Rack
+			resp.Brokers = append(resp.Brokers, b)
+		}
+	}
+	return resp
+}
+
+// logStartForError returns the log start offset to report with a rejected batch, or -1 for errors that do not carry
+// one.
+func (a *brokerAPI) logStartForError(code int16, slot *produceSlot) int64 {
+	if slot.pending < 0 {
+		return -1
+	}
+	switch code {
+	case kerr.UnknownTopicOrPartition.Code, kerr.UnknownTopicID.Code, kerr.NotLeaderForPartition.Code,
+		kerr.KafkaStorageError.Code,
+		kerr.CorruptMessage.Code, kerr.MessageTooLarge.Code, kerr.RecordListTooLarge.Code:
+		return -1
+	}
+	hosted, err := a.Replicas.Partition(slot.topic, slot.partition)
+	if err != nil {
+		return -1
+	}
+	return hosted.Positions().LogStart
+}
+
+// describeProduceError sets the error code, the message and the per-record errors (KIP-467).
+func describeProduceError(p *kmsg.ProduceResponseTopicPartition, err error) {
+	p.ErrorCode = errorCode(err)
+	var invalid *record.InvalidRecordError
+	var timestamp *record.InvalidTimestampError
+	var records []record.RecordError
+	switch {
+	case errors.As(err, &timestamp):
+		records = timestamp.Records
+	case errors.As(err, &invalid):
+		records = invalid.Records
+	}
+	for _, bad := range records {
+		e := kmsg.NewProduceResponseTopicPartitionErrorRecord()
+		e.RelativeOffset, e.ErrorMessage = bad.Index, textOrNil(bad.Message)
+		p.ErrorRecords = append(p.ErrorRecords, e)
+	}
+	var protocol *kerr.Error
+	if !errors.As(err, &protocol) {
+		message := err.Error()
+		p.ErrorMessage = &message
+	}
+}
+
+// produceFailed reports whether any partition in the response has an error.
+func produceFailed(resp *kmsg.ProduceResponse) bool {
+	for i := range resp.Topics {
+		for k := range resp.Topics[i].Partitions {
+			if resp.Topics[i].Partitions[k].ErrorCode != 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// initProducerID allocates a producer id. A producer without a transactional id always gets a new id, even if it
+// requests an epoch bump (v3, KIP-360).
+func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
+	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
+	resp.ProducerID, resp.ProducerEpoch = -1, -1
+	if req.TransactionalID != nil {
+		return a.initTransactional(r, req)
+	}
+	// WRITE on any topic permits idempotence (KIP-679).
+	if !r.PermitsAny(security.Write, security.Topic) && !authorizeCluster(r, security.IdempotentWrite) {
+		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		return resp
+	}
+	if (req.ProducerID == -1) != (req.ProducerEpoch == -1) {
+		resp.ErrorCode = kerr.InvalidRequest.Code
+		return resp
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), 30*time.Second)
+	defer cancel()
+	id, err := a.Broker.NextProducerID(ctx)
+	if err != nil {
+		resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code // retriable: the controller timed out
+		return resp
+	}
+	resp.ProducerID, resp.ProducerEpoch = id, 0
+	return resp
+}

@@ -1,0 +1,80 @@
+package server
+
+import (
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network"
+)
+
+// describeScram lists the mechanisms and iterations of SCRAM credentials, never salts or keys (KIP-554).
+func (a *brokerAPI) describeScram(
+	r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest,
+) *kmsg.DescribeUserSCRAMCredentialsResponse {
+	return describedScram(r, req, a.image())
+}
+
+// describeScram serves DescribeUserScramCredentials from the controller's committed metadata.
+func (a *ControllerAPI) describeScram(r *network.Request) (kmsg.Response, error) {
+	return describedScram(r, r.Msg.(*kmsg.DescribeUserSCRAMCredentialsRequest), a.host.Committed()), nil
+}
+
+func describedScram(
+	r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image,
+) *kmsg.DescribeUserSCRAMCredentialsResponse {
+	resp := req.ResponseKind().(*kmsg.DescribeUserSCRAMCredentialsResponse)
+	if !authorizeCluster(r, security.Describe) {
+		resp.ErrorCode, resp.ErrorMessage =
+			kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
+		for _, user := range req.Users {
+			resp.Results = append(resp.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{
+				User: user.Name, ErrorCode: resp.ErrorCode, ErrorMessage: resp.ErrorMessage,
+			})
+		}
+		return resp
+	}
+	resp.ErrorMessage = new("")
+	for _, user := range controller.DescribeUserScramCredentials(image, req) {
+		one := kmsg.NewDescribeUserSCRAMCredentialsResponseResult()
+		one.User, one.ErrorCode, one.ErrorMessage = user.User, faultCode(user.Err), new("")
+		if user.Err != nil {
+			one.ErrorMessage = &user.Err.Message
+		}
+		for _, credential := range user.Credentials {
+			info := kmsg.NewDescribeUserSCRAMCredentialsResponseResultCredentialInfo()
+			info.Mechanism, info.Iterations = credential.Mechanism, credential.Iterations
+			one.CredentialInfos = append(one.CredentialInfos, info)
+		}
+		resp.Results = append(resp.Results, one)
+	}
+	return resp
+}
+
+// alterScram sets and deletes SCRAM credentials. The response has one result per user.
+func (a *ControllerAPI) alterScram(r *network.Request) (kmsg.Response, error) {
+	req := r.Msg.(*kmsg.AlterUserSCRAMCredentialsRequest)
+	if !authorizeCluster(r, security.Alter) {
+		return nil, kerr.ClusterAuthorizationFailed
+	}
+	reply, err := do[controller.AlterScramReply](a, r,
+		func(c *controller.Controller, at controller.At) controller.Result {
+			return c.AlterUserScramCredentials(at, req)
+		})
+	if err != nil {
+		return nil, err
+	}
+	resp := req.ResponseKind().(*kmsg.AlterUserSCRAMCredentialsResponse)
+	for _, user := range reply.Users {
+		resp.Results = append(resp.Results, alteredScram(user.User, faultCode(user.Err), faultMessage(user.Err)))
+	}
+	return resp, nil
+}
+
+func alteredScram(user string, code int16, message *string) kmsg.AlterUserSCRAMCredentialsResponseResult {
+	one := kmsg.NewAlterUserSCRAMCredentialsResponseResult()
+	one.User, one.ErrorCode, one.ErrorMessage = user, code, message
+	return one
+}

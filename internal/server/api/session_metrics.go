@@ -1,0 +1,40 @@
+package server
+
+import "github.com/stelelog/stele/internal/telemetry/metrics"
+
+var sessionCatalog telemetry.Catalog
+
+var (
+	metricSessions = sessionCatalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.",
+		"kafka.server:type=FetchSessionCache,name=NumIncrementalFetchSessions")
+	metricSessionSlots = sessionCatalog.Gauge("stele_fetch_session_partitions",
+		"Partitions cached in incremental fetch sessions.",
+		"kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
+	metricEvicted = sessionCatalog.Counter("stele_fetch_sessions_evicted_total",
+		"Fetch sessions evicted from the cache.",
+		"kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
+)
+
+// SessionMetrics returns the metrics that BrokerAPI.Collect may emit.
+func SessionMetrics() []telemetry.Metric { return sessionCatalog.Metrics() }
+
+// Collect writes the fetch session metrics to sink. It writes nothing before Open.
+func (b *BrokerAPI) Collect(sink telemetry.Sink) {
+	select {
+	case <-b.opened:
+	default:
+		return
+	}
+	var sessions, partitions, evicted int
+	for _, c := range []*fetchSessions{b.node.sessions, b.node.brokerSessions} {
+		c.mu.Lock()
+		sessions, evicted = sessions+len(c.sessions), evicted+c.evicted
+		for _, s := range c.sessions {
+			partitions += s.size
+		}
+		c.mu.Unlock()
+	}
+	sink.Value(metricSessions, float64(sessions))
+	sink.Value(metricSessionSlots, float64(partitions))
+	sink.Value(metricEvicted, float64(evicted))
+}

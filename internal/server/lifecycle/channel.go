@@ -1,0 +1,218 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/wire"
+)
+
+// Controller is a configured controller address.
+type Controller struct {
+	ID   int32 // -1 when only the address is known (bootstrap servers)
+	Addr string
+}
+
+// channelRetry is the delay between attempts, cut short if the leader changes.
+const channelRetry = 20 * time.Millisecond
+
+// ErrNoController means that no active controller responded in time.
+var ErrNoController = errors.New("timed out waiting for an active controller")
+
+// connectTimeout limits one connection attempt. It is the default of socket.connection.setup.timeout.ms.
+const connectTimeout = 10 * time.Second
+
+// channel sends requests to the active controller. It discovers the controller, keeps one connection to it, and retries
+// after a disconnect or NOT_CONTROLLER. It is safe for concurrent use.
+type channel struct {
+	nodeID int32
+	dialer wire.Dialer
+	target func() (addr string, changed <-chan struct{}) // quorum leader known to the observer
+	logger *slog.Logger
+	denied denialLog
+
+	life    context.Context // ends when the channel is closed
+	end     context.CancelFunc
+	dialing chan struct{} // semaphore that allows one dial at a time
+
+	mu   sync.Mutex // guards the fields below; never held over IO
+	conn *wire.Conn
+	addr string
+}
+
+func newChannel(
+	nodeID int32, dialer wire.Dialer, target func() (string, <-chan struct{}), logger *slog.Logger,
+) *channel {
+	c := &channel{nodeID: nodeID, dialer: dialer, target: target, logger: logger, dialing: make(chan struct{}, 1)}
+	c.life, c.end = context.WithCancel(context.Background())
+	return c
+}
+
+// Do retries req until the active controller responds, ctx is done or the channel is closed. The response may have any
+// error code except NOT_CONTROLLER.
+func (c *channel) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	return c.doUntil(ctx, nil, req)
+}
+
+// doUntil is like Do, but starts no further attempt once abandoned is closed.
+func (c *channel) doUntil(ctx context.Context, abandoned <-chan struct{}, req kmsg.Request) (kmsg.Response, error) {
+	var last error
+	for {
+		_, changed := c.target()
+		resp, err := c.try(ctx, req)
+		if err == nil {
+			return resp, nil
+		}
+		last = err
+		select {
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w", ErrNoController, last)
+		case <-abandoned:
+			return nil, fmt.Errorf("%w: %w", ErrNoController, last)
+		case <-c.life.Done():
+			return nil, fmt.Errorf("%w: %w", ErrNoController, net.ErrClosed)
+		case <-changed:
+		case <-time.After(channelRetry):
+		}
+	}
+}
+
+var (
+	errNotController     = errors.New("that controller is not active")
+	errControllerUnknown = errors.New("the active controller is not known yet")
+)
+
+// try sends req once. It gives up when another controller becomes the leader: an unreachable former leader must not
+// hold up this request, or the heartbeats that wait for the same connection.
+func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	first, changed := c.target()
+	if first == "" {
+		return nil, errControllerUnknown
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() {
+		defer cancel()
+		for addr := first; addr == first || addr == ""; addr, changed = c.target() {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	conn, err := c.connection(ctx)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := conn.Request(ctx, req)
+	if err != nil {
+		// Keep the shared connection if only this caller canceled: closing it would make other in-flight requests
+		// execute twice. A timeout does indicate a dead connection.
+		if !errors.Is(err, context.Canceled) {
+			c.drop(conn)
+		}
+		return nil, err
+	}
+	c.denied.check(c.logger, first, resp)
+	if topLevelError(resp) == kerr.NotController.Code {
+		c.drop(conn)
+		return nil, errNotController
+	}
+	return resp, nil
+}
+
+// connection returns the connection to the active controller, dialing if needed.
+func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
+	select {
+	case c.dialing <- struct{}{}:
+		defer func() { <-c.dialing }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	addr, _ := c.target()
+	if addr == "" {
+		return nil, errControllerUnknown
+	}
+	if conn := c.cached(addr); conn != nil {
+		return conn, nil
+	}
+	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	defer context.AfterFunc(c.life, cancel)()
+	conn, err := c.dialer.Dial(connecting, addr, wire.DialOptions{ClientID: fmt.Sprint("broker-", c.nodeID)})
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.life.Err() != nil {
+		conn.Close()
+		return nil, net.ErrClosed
+	}
+	c.conn, c.addr = conn, addr
+	return conn, nil
+}
+
+// cached returns the existing connection to addr, or nil. It closes a connection to another address.
+func (c *channel) cached(addr string) *wire.Conn {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn != nil && c.addr != addr {
+		c.conn.Close()
+		c.conn = nil
+	}
+	return c.conn
+}
+
+func (c *channel) drop(conn *wire.Conn) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn == conn {
+		c.conn = nil
+	}
+	conn.Close()
+}
+
+func (c *channel) close() {
+	c.end()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn != nil {
+		c.conn.Close()
+		c.conn = nil
+	}
+}
+
+// topLevelError returns a controller response's top-level error code, or 0 if it has none.
+func topLevelError(resp kmsg.Response) int16 {
+	switch resp := resp.(type) {
+	case *kmsg.BrokerRegistrationResponse:
+		return resp.ErrorCode
+	case *kmsg.BrokerHeartbeatResponse:
+		return resp.ErrorCode
+	case *kmsg.AllocateProducerIDsResponse:
+		return resp.ErrorCode
+	case *kmsg.AlterPartitionResponse:
+		return resp.ErrorCode
+	case *kmsg.AssignReplicasToDirsResponse:
+		return resp.ErrorCode
+	case *kmsg.EnvelopeResponse:
+		return resp.ErrorCode
+	case *kmsg.CreateTopicsResponse:
+		if len(resp.Topics) == 1 {
+			return resp.Topics[0].ErrorCode
+		}
+	}
+	return 0
+}

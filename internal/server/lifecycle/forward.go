@@ -1,0 +1,102 @@
+package broker
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/wire"
+)
+
+// Forwarded is a client's request on its way to the active controller (KIP-590).
+type Forwarded struct {
+	Request       []byte // the client's frame from its request header on, unparsed
+	PrincipalType string
+	PrincipalName string
+	ClientAddress net.IP
+	// DelegationToken is set if the client authenticated with a token of the principal.
+	DelegationToken bool
+	// Disconnected, unless nil, is closed when the client is gone. That ends the retries, but not an attempt in progress.
+	Disconnected <-chan struct{}
+	// OnDenials, unless nil, receives the tagged field wire.TagDenials if the response has it.
+	OnDenials func(field []byte)
+}
+
+// ErrVersionUnknownToController means that the controller does not support a forwarded request's version. The client's
+// connection should be closed so that it renegotiates versions.
+var ErrVersionUnknownToController = errors.New("the controller does not know this version of the request")
+
+// ForwardedResponse is the controller's response to a Forwarded request.
+type ForwardedResponse struct {
+	Frame []byte // from the response header on
+	// MetadataOffset is an offset of the metadata log at which the request's changes are included. It is -1 if the
+	// controller is Apache Kafka, which does not report one.
+	MetadataOffset int64
+}
+
+// Forward sends a request to the active controller in an Envelope. It retries until ctx is done and then returns
+// ErrNoController.
+func (b *Broker) Forward(ctx context.Context, f Forwarded) (ForwardedResponse, error) {
+	req := kmsg.NewPtrEnvelopeRequest()
+	req.RequestData = f.Request
+	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName, f.DelegationToken)
+	req.ClientHostAddress = rawAddress(f.ClientAddress)
+	resp, err := b.forwarding.doUntil(ctx, f.Disconnected, req)
+	if err != nil {
+		return ForwardedResponse{}, err
+	}
+	envelope := resp.(*kmsg.EnvelopeResponse)
+	response := ForwardedResponse{Frame: envelope.ResponseData, MetadataOffset: -1}
+	envelope.UnknownTags.Each(func(tag uint32, field []byte) {
+		switch {
+		case tag == wire.TagDenials && f.OnDenials != nil:
+			f.OnDenials(field)
+		case tag == wire.TagMetadataOffset && len(field) == 8:
+			response.MetadataOffset = int64(binary.BigEndian.Uint64(field))
+		}
+	})
+	switch envelope.ErrorCode {
+	case 0:
+		return response, nil
+	case kerr.UnsupportedVersion.Code:
+		return ForwardedResponse{}, ErrVersionUnknownToController
+	default:
+		return ForwardedResponse{}, fmt.Errorf("forwarding to the controller: %w", kerr.ErrorForCode(envelope.ErrorCode))
+	}
+}
+
+// CreateInternalTopic sends a request for one topic to the active controller with the broker's own principal, which
+// needs CREATE on the cluster. It retries like Forward.
+func (b *Broker) CreateInternalTopic(
+	ctx context.Context, req *kmsg.CreateTopicsRequest,
+) (*kmsg.CreateTopicsResponse, error) {
+	resp, err := b.forwarding.Do(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*kmsg.CreateTopicsResponse), nil
+}
+
+// encodePrincipal writes the DefaultPrincipalData message, version 0: int16
+// version, then flexible {type, name, token authenticated}.
+func encodePrincipal(kind, name string, token bool) []byte {
+	data := kbin.AppendInt16(nil, 0)
+	data = kbin.AppendCompactString(data, kind)
+	data = kbin.AppendCompactString(data, name)
+	data = kbin.AppendBool(data, token)
+	return kbin.AppendUvarint(data, 0)
+}
+
+// rawAddress is an address as 4 or 16 bytes.
+func rawAddress(ip net.IP) []byte {
+	if short := ip.To4(); short != nil {
+		return short
+	}
+	return ip
+}

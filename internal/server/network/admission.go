@@ -1,0 +1,210 @@
+package network
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security"
+)
+
+// DefaultRequestMemory is the size in bytes from which the budgets are derived when queued.max.request.bytes is -1 and
+// the process has enough memory.
+const DefaultRequestMemory = 64 << 20
+
+// Memory in bytes that a connection uses without a budget: for requests in progress, and for the response being sent.
+// Heartbeats and other small requests therefore never queue behind waiting requests or slow readers.
+const (
+	requestAllowance  = 16 << 10
+	responseAllowance = 32 << 10
+)
+
+// budgets holds a budget for each stage of one class of traffic. A request takes them in the order of the fields, so
+// the stages cannot deadlock. The zero value is unlimited.
+type budgets struct {
+	receiving *budget // bodies that are still arriving, in proportion to the bytes received
+	appending *budget // Produce and raft requests, until their records are written
+	decoding  *budget // other requests, at their worst-case size, until they are decoded
+	handling  *budget // decoded requests, at their measured size; the only budget held while a request waits
+	sending   *budget // responses, until the socket has accepted them
+}
+
+func newBudgets(n int64) *budgets {
+	return &budgets{
+		receiving: newBudget(n/8, n/2, n/4),
+		appending: newBudget(n/4, n/2, n/2),
+		decoding:  newBudget(n/8, n/8, n/8),
+		handling:  newBudget(n/2, n/4, n/4),
+		sending:   newBudget(n/4, n/4, n/8),
+	}
+}
+
+func (b *budgets) used() int64 {
+	return b.receiving.used() + b.appending.used() + b.decoding.used() + b.handling.used() + b.sending.used()
+}
+
+// traffic separates the memory of requests that depend on each other. A client's request may wait for replication or
+// for a forwarded request, and both may wait for the controller quorum.
+type traffic struct {
+	clients *budgets
+	admin   *budgets // administrative requests on controller listeners, direct or forwarded
+	control *budgets // raft, and the brokers' own requests on controller listeners
+	brokers *budgets // unlimited: a verified broker has a few connections, with one request on each
+}
+
+func newTraffic(n int64) traffic {
+	return traffic{
+		clients: newBudgets(n), admin: newBudgets(n / 4), control: newBudgets(max(n, DefaultRequestMemory) / 4),
+		brokers: &budgets{},
+	}
+}
+
+func (t traffic) used() int64 { return t.clients.used() + t.admin.used() + t.control.used() }
+
+// budgetsFor classifies the connection's next request. Client ids and replica ids play no part: anyone can send them.
+func (c *conn) budgetsFor(key int16) *budgets {
+	t := &c.srv.traffic
+	if c.ln.scope == wire.ScopeController {
+		if (key == wire.KeyApiVersions || c.ln.handlers[key].ControlPlane) && c.isNode() {
+			return t.control
+		}
+		return t.admin
+	}
+	// Checked for each request: this node may learn of a registration after the broker has connected.
+	if c.broker != nil && c.srv.opts.IsBroker(*c.broker) && c.isNode() {
+		return t.brokers
+	}
+	return t.clients
+}
+
+// isNode reports whether the connection's principal has CLUSTER_ACTION. Other principals must not compete with raft
+// for memory, nor bypass the budgets with a broker's identity.
+func (c *conn) isNode() bool {
+	client := security.RequestContext{Principal: c.identity.Principal, ClientAddr: c.ip, Listener: c.ln.name, Silent: true}
+	return c.srv.opts.Authorizer.Authorize(client, security.ClusterAction, security.TheCluster)
+}
+
+// FromBroker reports whether the request has the identity of a registered broker and CLUSTER_ACTION.
+func (r *Request) FromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
+
+// Administrative reports whether the request arrived on a controller listener and is not control-plane traffic.
+func (r *Request) Administrative() bool { return r.budgets == r.conn.srv.traffic.admin }
+
+var (
+	errTooSlow   = errors.New("the client sent or read too slowly while other requests were queued for memory")
+	errPreempted = errors.New("the request waited too long while others were queued for memory; " +
+		"raise queued.max.request.bytes if this load is expected")
+)
+
+// checkPeer returns an error if the client has reset the connection.
+func (c *conn) checkPeer() error {
+	if peerGone(c.nc) {
+		c.srv.peerClosed(c)
+		return errPeerReset
+	}
+	return nil
+}
+
+// Hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
+// request can wait for anything. If other requests need the memory, a long poll's context is cancelled, and any other
+// client request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
+func (r *Request) Hold(n int64, longPoll bool) error {
+	c := r.conn
+	if r.FromBroker() {
+		return nil
+	}
+	if c.allowanceUsed.Add(n) <= requestAllowance {
+		r.allowance = n
+		return nil
+	}
+	c.allowanceUsed.Add(-n)
+	// The frame itself is limited by socket.request.max.bytes.
+	if most := max(c.srv.opts.RequestMemory, DefaultRequestMemory/2) + int64(r.Size); n > most {
+		return &TooCostlyError{Key: r.Key, Size: r.Size, Cost: n, Max: most}
+	}
+	r.admitted.shrink(n + int64(r.Size))
+	r.handling = r.budgets.handling.grant(n)
+	if err := r.take(r.handling, n); err != nil {
+		return err
+	}
+	if longPoll {
+		r.ctx, r.cancel = context.WithCancel(c.handling)
+		r.handling.preemptible(true, r.cancel)
+	} else if r.Scope == wire.ScopeBroker {
+		preempted, cancel := context.WithCancel(c.srv.running)
+		r.preempted, r.cancel = preempted, cancel
+		r.handling.preemptible(false, func() {
+			c.kill(errPreempted)
+			cancel()
+		})
+	}
+	return nil
+}
+
+// ShrinkHold reduces the memory charged by Hold to n bytes.
+func (r *Request) ShrinkHold(n int64) { r.handling.shrink(n) }
+
+// ReleaseAdmission returns the memory under which the request was received and decoded.
+func (r *Request) ReleaseAdmission() {
+	r.receiving.release()
+	r.admitted.release()
+	r.receiving, r.admitted = nil, nil
+}
+
+// ReleaseRequest drops the request's frame and message, and returns all memory except that of the response.
+func (r *Request) ReleaseRequest() {
+	r.ReleaseBody()
+	r.Msg, r.Produce, r.Fetch = nil, nil, nil
+	r.handling.release()
+	r.conn.allowanceUsed.Add(-r.allowance)
+	r.handling, r.allowance = nil, 0
+}
+
+// collectBefore runs the garbage collector before an allocation of n bytes under g, if n is a large part of the budget
+// and more such requests are queued. Served back to back, they would allocate faster than their memory is reclaimed.
+func (c *conn) collectBefore(n int64, g *grant) {
+	if o := &c.srv.opts; o.CollectGarbage && n > max(o.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
+		runtime.GC()
+	}
+}
+
+// A transfer is too slow if, in slowPeriods consecutive periods of rateInterval, it ran at a rate at which it would
+// take longer than transferTime in total.
+const (
+	slowPeriods  = 3
+	rateInterval = 500 * time.Millisecond
+	transferTime = 10 * time.Second
+)
+
+// enforceRate closes the connection if a transfer of size bytes, whose progress is added to moved, is too slow while
+// other requests are queued for the memory of g. Without contention a client may be as slow as the timeouts allow.
+func (c *conn) enforceRate(g *grant, moved *atomic.Int64, size int) (stop func()) {
+	if g == nil {
+		return func() {}
+	}
+	var stopped atomic.Bool
+	var schedule func(periodsLeft int) *time.Timer
+	schedule = func(periodsLeft int) *time.Timer {
+		before := moved.Load()
+		return time.AfterFunc(rateInterval, func() {
+			slow := (moved.Load()-before)*int64(transferTime/rateInterval) < int64(size)
+			switch {
+			case stopped.Load():
+			case !slow, moved == &c.bytesRead && unread(c.nc) >= firstBytes: // in the latter case this node is behind
+				schedule(slowPeriods)
+			case periodsLeft <= 1 && g.contended():
+				c.kill(errTooSlow)
+			default:
+				schedule(periodsLeft - 1)
+			}
+		})
+	}
+	first := schedule(slowPeriods)
+	return func() {
+		stopped.Store(true)
+		first.Stop()
+	}
+}

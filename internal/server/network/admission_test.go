@@ -1,0 +1,228 @@
+package network
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security"
+)
+
+// exhaust takes all of a budget until the test ends or release is called.
+func (b *budget) exhaust(t *testing.T) (release func()) {
+	var grants []*grant
+	for _, l := range []*lane{&b.small, &b.medium, &b.large} {
+		for range 2 { // the capacity and the overdraft
+			g := &grant{lane: l}
+			if err := g.take(t.Context(), l.capacity, noCheck); err != nil {
+				t.Fatal(err)
+			}
+			grants = append(grants, g)
+		}
+	}
+	release = func() {
+		for _, g := range grants {
+			g.release()
+		}
+	}
+	t.Cleanup(release)
+	return release
+}
+
+func produceFrame(size int) []byte {
+	req := produceRequest(1)
+	req.Topics[0].Partitions[0].Records = make([]byte, size)
+	return frame(req, 1)
+}
+
+func metadataFrame(topics int) []byte {
+	req := metadataRequest()
+	for range topics {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: new("a-topic-name")})
+	}
+	return frame(req, 1)
+}
+
+func TestWaitingRequestsHoldNoAdmissionMemory(t *testing.T) {
+	t.Parallel()
+	var waiting atomic.Int32
+	s, addr := start(t, Options{Handlers: []Handler{metadataHandler(func(r *Request) Response {
+		waiting.Add(1)
+		<-r.Context().Done()
+		return okMetadata(r)
+	})}})
+	for range 300 {
+		dialRaw(t, addr).send(metadataFrame(100))
+	}
+	waitFor(t, "all requests to be admitted", func() bool { return waiting.Load() == 300 })
+	if b := s.traffic.clients; b.handling.used() == 0 || b.used() != b.handling.used() {
+		t.Errorf("%d bytes are held, %d of them for handling", b.used(), b.handling.used())
+	}
+}
+
+func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T) {
+	t.Parallel()
+	broker := wire.BrokerIdentity{ID: 2, Incarnation: [16]byte{7}}
+	s, addr := start(t, Options{
+		IsBroker: func(claimed wire.BrokerIdentity) bool { return claimed == broker },
+		Listeners: []Listener{
+			{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker},
+			{Name: "CONTROLLER", Address: "127.0.0.1:0", Scope: wire.ScopeController},
+		},
+		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker | wire.ScopeController, ControlPlane: true,
+			Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) }}},
+	})
+	s.traffic.clients.decoding.exhaust(t)
+	s.traffic.admin.decoding.exhaust(t)
+	fetch := func(addr string, claimed *wire.BrokerIdentity, timeout time.Duration) error {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
+		options := wire.DialOptions{ClientID: "broker-2-fetcher", Broker: claimed}
+		c, err := wire.Dial(ctx, new(net.Dialer).DialContext, addr, options)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		req := kmsg.NewPtrFetchRequest()
+		req.ReplicaState.ID = broker.ID
+		_, err = c.Request(ctx, req)
+		return err
+	}
+	if err := fetch(addr, &broker, 10*time.Second); err != nil {
+		t.Errorf("broker: %v", err)
+	}
+	if err := fetch(s.Addr("CONTROLLER").String(), nil, 10*time.Second); err != nil {
+		t.Errorf("controller listener: %v", err)
+	}
+	for _, claimed := range []*wire.BrokerIdentity{nil, {ID: broker.ID}} {
+		if err := fetch(addr, claimed, 200*time.Millisecond); err == nil {
+			t.Errorf("a client that claims %v was served", claimed)
+		}
+	}
+}
+
+// withoutClusterAction allows every operation except CLUSTER_ACTION.
+type withoutClusterAction struct{ security.Authorizer }
+
+func (withoutClusterAction) Ready(security.Principal) bool { return true }
+
+func (withoutClusterAction) Authorize(_ security.RequestContext, op security.Operation, _ security.Resource) bool {
+	return op != security.ClusterAction
+}
+
+func TestBrokerIdentityWithoutClusterActionIsAClient(t *testing.T) {
+	t.Parallel()
+	fromBroker := make(chan bool, 1)
+	_, addr := start(t, Options{
+		IsBroker: func(wire.BrokerIdentity) bool { return true }, Authorizer: withoutClusterAction{},
+		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response {
+			fromBroker <- r.FromBroker()
+			return Reply(r.Fetch.ResponseKind())
+		}}},
+	})
+	c, err := wire.Dial(t.Context(), new(net.Dialer).DialContext, addr, wire.DialOptions{Broker: &wire.BrokerIdentity{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := c.Request(t.Context(), kmsg.NewPtrFetchRequest()); err != nil {
+		t.Fatal(err)
+	}
+	if <-fromBroker {
+		t.Error("the request has the privileges of a broker")
+	}
+}
+
+func TestAnnouncedSizeTakesNoMemoryFromOthers(t *testing.T) {
+	t.Parallel()
+	s, addr := start(t, Options{Handlers: []Handler{produceHandler(okProduce)}})
+	large := produceFrame(30 << 20)
+	const slow, sent = 100, 5000
+	for range slow {
+		dialRaw(t, addr).send(large[:sent])
+	}
+	waitFor(t, "the bodies to be started", func() bool { return s.traffic.used() >= slow*sent })
+	c := dialRaw(t, addr)
+	for _, b := range [][]byte{produceFrame(100_000), large} {
+		c.send(b)
+		c.wantResponse(1)
+	}
+	if n := s.Connections(); n != slow+1 {
+		t.Errorf("%d of %d connections are left", n, slow+1)
+	}
+}
+
+func TestTricklingSenderIsDisconnectedWhenOthersNeedItsMemory(t *testing.T) {
+	t.Parallel()
+	s, addr := start(t, Options{RequestMemory: 1 << 20, Handlers: []Handler{produceHandler(okProduce)}})
+	b := produceFrame(8 << 20)
+	slow, other := dialRaw(t, addr), dialRaw(t, addr)
+	slow.send(b[:7<<20])
+	waitFor(t, "the memory to be held", func() bool { return s.traffic.used() >= 7<<20 })
+	go func() { _, _ = other.Write(b) }() // a failure shows as a missing response
+	waitFor(t, "the slow sender to be disconnected", func() bool {
+		_, err := slow.Write([]byte{0})
+		return err != nil
+	})
+	other.wantResponse(1)
+}
+
+func TestCompleteRequestNeedsNoReceivingMemory(t *testing.T) {
+	t.Parallel()
+	s, addr := start(t, Options{Handlers: []Handler{produceHandler(okProduce)}})
+	s.traffic.clients.receiving.exhaust(t)
+	c, b := dialRaw(t, addr), produceFrame(20_000)
+	c.send(b[:5000])
+	waitFor(t, "the request to be queued", s.traffic.clients.receiving.grant(20_000).contended)
+	c.send(b[5000:])
+	c.wantResponse(1)
+}
+
+// A response is rebuilt in full once there is memory for it, and one above the limit is never completed.
+func TestAmplifiedResponseIsBounded(t *testing.T) {
+	t.Parallel()
+	name := strings.Repeat("n", 30_000)
+	s, addr := start(t, Options{Handlers: []Handler{boundResponse(metadataHandler(func(r *Request) Response {
+		resp := kmsg.NewPtrMetadataResponse()
+		for range r.Msg.(*kmsg.MetadataRequest).Topics {
+			topic := kmsg.MetadataResponseTopic{Topic: &name}
+			if !r.Reserve(&topic) {
+				break
+			}
+			resp.Topics = append(resp.Topics, topic)
+		}
+		return Reply(resp)
+	}))}})
+	release := s.traffic.clients.sending.exhaust(t)
+	c := dialRaw(t, addr)
+	c.send(metadataFrame(1))
+	c.wantResponse(1)
+	c.send(metadataFrame(200))
+	waitFor(t, "the response to be queued", s.traffic.clients.sending.grant(1).contended)
+	release()
+	if n := len(c.wantResponse(1)); n < 200*len(name) {
+		t.Errorf("the response has only %d bytes", n)
+	}
+	c.send(metadataFrame(5000))
+	c.wantClosed()
+	waitFor(t, "the memory to be released", func() bool { return s.traffic.used() == 0 })
+}
+
+// A request that a broker admits must not make the controller close the forwarding connection.
+func TestEnvelopeOfAnAdmittedRequestIsAdmitted(t *testing.T) {
+	t.Parallel()
+	for size := 1; size < 2<<20; size += 50 {
+		_, inner := decodeCost(int16(kmsg.CreateTopics), size, DefaultRequestMemory)
+		_, outer := decodeCost(int16(kmsg.Envelope), size+100, DefaultRequestMemory)
+		if _, rejected := errors.AsType[*TooCostlyError](outer); rejected && inner == nil {
+			t.Fatalf("%d bytes: %v", size, outer)
+		}
+	}
+}

@@ -1,0 +1,348 @@
+package network
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security/authn"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// The reader of a connection runs the TLS handshake and SASL itself, before the responder exists or while nothing is in
+// flight. These messages therefore never reach a handler or a memory budget of authenticated clients.
+
+const (
+	keySaslHandshake    = int16(kmsg.SASLHandshake)
+	keySaslAuthenticate = int16(kmsg.SASLAuthenticate)
+	// maxHandshakeRequest limits ApiVersions and SaslHandshake before authentication, in bytes.
+	maxHandshakeRequest = 4 << 10
+	// maxRenewalMessage limits a SASL message during re-authentication, which no memory budget covers, in bytes. The
+	// largest OAuth token and the largest ticket of Active Directory fit.
+	maxRenewalMessage = 72 << 10
+)
+
+var (
+	errAuthenticationTimeout = errors.New("the client did not authenticate within connection.authentication.timeout.ms")
+	errSessionExpired        = errors.New("the SASL session expired and the client did not re-authenticate")
+	errPlaintextClient       = errors.New("the client sent plaintext to a TLS listener; set security.protocol to SSL " +
+		"or SASL_SSL on the client")
+	errTLSClient = errors.New("the client started a TLS handshake on a listener without TLS; set security.protocol to " +
+		"PLAINTEXT or SASL_PLAINTEXT on the client")
+)
+
+// saslHandlers serve the SASL requests that arrive when no authentication is in progress.
+func saslHandlers() []Handler {
+	const both = wire.ScopeBroker | wire.ScopeController
+	return []Handler{
+		{Key: keySaslHandshake, Scopes: both, Handle: func(*Request) Response {
+			return Reply(&kmsg.SASLHandshakeResponse{ErrorCode: kerr.IllegalSaslState.Code})
+		}},
+		{Key: keySaslAuthenticate, Scopes: both, Handle: func(*Request) Response {
+			return Reply(&kmsg.SASLAuthenticateResponse{
+				ErrorCode:    kerr.IllegalSaslState.Code,
+				ErrorMessage: new("SaslAuthenticate request received after successful authentication"),
+			})
+		}},
+	}
+}
+
+// authenticate establishes the identity of a new connection.
+func (c *conn) authenticate() error {
+	if c.ln.security == nil {
+		return nil
+	}
+	// The static settings may contain a password or a CA that dynamic ones have replaced.
+	if c.ln.configured != nil {
+		select {
+		case <-c.ln.configured:
+		case <-c.handling.Done():
+			c.pending.release()
+			return context.Cause(c.handling)
+		}
+	}
+	server := c.ln.security.Server()
+	c.socket = &socket{Conn: c.nc, meter: c.pending.charge, replied: c.pending.renew}
+	c.r.Reset(c.socket)
+	err := c.withAuthenticationTimeout(func(ctx context.Context) (err error) {
+		if server.TLS != nil {
+			if err := c.startTLS(server); err != nil {
+				return err
+			}
+		}
+		if len(server.Mechanisms) > 0 {
+			return c.login(ctx, server)
+		}
+		c.identity.Principal, err = server.CertificatePrincipal(c.tls.ConnectionState())
+		return err
+	})
+	c.socket.meter, c.socket.replied = nil, nil
+	c.pending.release()
+	return err
+}
+
+// reauthenticate renews the SASL session, after the responses to all earlier requests have been sent (KIP-368).
+func (c *conn) reauthenticate() error {
+	if err := c.await(false); err != nil {
+		return err
+	}
+	defer c.leave(0)
+	c.readUntil = time.Time{}
+	_ = c.nc.SetReadDeadline(c.readUntil) // fails only on a closed socket, as the read will
+	return c.withAuthenticationTimeout(func(ctx context.Context) error { return c.login(ctx, c.ln.security.Server()) })
+}
+
+// withAuthenticationTimeout closes the connection if f takes too long, and records the result.
+func (c *conn) withAuthenticationTimeout(f func(context.Context) error) (err error) {
+	ctx, cancel := context.WithTimeoutCause(c.handling, c.srv.opts.AuthenticationTimeout, errAuthenticationTimeout)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { c.kill(context.Cause(ctx)) })
+	defer func() {
+		if p := recover(); p != nil { // the input comes from anyone who can reach the port
+			c.srv.metrics.panics.Add(1)
+			err = fmt.Errorf("authentication panicked: %v", p)
+		}
+		if !stop() {
+			err = context.Cause(ctx)
+		}
+		c.recordAuthentication(err)
+	}()
+	return f(ctx)
+}
+
+func (c *conn) recordAuthentication(err error) {
+	result := "failed"
+	switch {
+	case err == nil:
+		result = "succeeded"
+	case errors.Is(err, errShutdown), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF),
+		errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE), errors.Is(err, net.ErrClosed):
+		return // such as a health check that only opens the port
+	case errors.Is(err, errAuthenticationTimeout), errors.Is(err, errEvicted):
+		result = "stalled"
+	}
+	c.srv.metrics.authentication(c.ln.name, c.mechanism, result)
+	if err != nil {
+		ledger.Record(c.srv.log, ledger.Entry{
+			Reason: ledger.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + c.ip.String(),
+			Info: ledger.AuthenticationInfo{Host: c.ip.String(), Listener: c.ln.name, Mechanism: c.mechanism},
+		})
+	}
+}
+
+func (c *conn) startTLS(server *authn.Server) error {
+	secured := tls.Server(c.socket, server.TLS)
+	err := secured.Handshake()
+	// No alert is sent for plaintext. A Java client would take it for the size of a 352 MB response.
+	if header, ok := errors.AsType[tls.RecordHeaderError](err); ok && header.Conn != nil {
+		return errPlaintextClient
+	}
+	if remote, ok := errors.AsType[*net.OpError](err); ok && remote.Op == "remote error" {
+		return fmt.Errorf("the client ended the TLS handshake, probably because it does not accept this node's "+
+			"certificate: %w", err)
+	}
+	if err != nil {
+		return fmt.Errorf("TLS handshake: %w", err)
+	}
+	c.tls = secured
+	c.r.Reset(secured)
+	return nil
+}
+
+// frameSize is wire.ParseFrameSize with an explanation for a client that speaks TLS.
+func frameSize(head []byte, limit int) (int, error) {
+	const tlsHandshakeRecord, tlsMajorVersion = 22, 3
+	size, err := wire.ParseFrameSize(head, limit)
+	if err != nil && head[0] == tlsHandshakeRecord && head[1] == tlsMajorVersion {
+		return 0, errTLSClient
+	}
+	return size, err
+}
+
+// readMessage reads a size-prefixed message. Its memory grows only with the bytes that arrive.
+func (c *conn) readMessage(limit int) ([]byte, error) {
+	var head [wire.FrameSizeBytes]byte
+	if _, err := io.ReadFull(c.r, head[:]); err != nil {
+		return nil, err
+	}
+	size := int64(binary.BigEndian.Uint32(head[:]))
+	if size > int64(limit) {
+		if _, err := frameSize(head[:], limit); errors.Is(err, errTLSClient) {
+			return nil, err
+		}
+		return nil, fmt.Errorf("the client sent a message of %d bytes before authentication, and the limit is %d; "+
+			"it may not be configured for SASL", size, limit)
+	}
+	message, err := io.ReadAll(io.LimitReader(c.r, size))
+	if err == nil && int64(len(message)) < size {
+		err = io.ErrUnexpectedEOF
+	}
+	return message, err
+}
+
+// readSASLRequest reads a request, and returns it with its undecoded body.
+func (c *conn) readSASLRequest(limit int) (*Request, []byte, error) {
+	frame, err := c.readMessage(limit)
+	if err != nil {
+		return nil, nil, err
+	}
+	h, body, err := wire.DecodeRequestHeader(frame, nil)
+	if err == nil && h.Key != wire.KeyApiVersions && !c.ln.handlers.supports(h.Key, h.Version) {
+		err = &UnsupportedError{Key: h.Key, Version: h.Version}
+	}
+	return &Request{Key: h.Key, Version: h.Version, CorrelationID: h.CorrelationID, Scope: c.ln.scope, conn: c}, body, err
+}
+
+func (c *conn) reply(r *Request, msg kmsg.Response) error {
+	c.pending.renew()
+	return c.writeBytes(appendResponse(nil, r, msg))
+}
+
+// reject sends the last response of a failed authentication, and returns cause. The delay slows password guessing.
+func (c *conn) reject(ctx context.Context, r *Request, msg kmsg.Response, cause error) error {
+	select {
+	case <-time.After(c.srv.opts.FailedAuthenticationDelay):
+	case <-ctx.Done():
+	}
+	if r != nil {
+		_ = c.reply(r, msg) // the connection closes in any case
+	}
+	return cause
+}
+
+// awaitHandshake serves ApiVersions until the client sends SaslHandshake.
+func (c *conn) awaitHandshake(server *authn.Server) (*Request, error) {
+	for {
+		r, body, err := c.readSASLRequest(maxHandshakeRequest)
+		switch {
+		case err != nil:
+			return nil, err
+		case r.Key == keySaslHandshake:
+			return r, c.decode(r, body)
+		case r.Key != wire.KeyApiVersions:
+			return nil, fmt.Errorf("the client sent %s without authenticating; configure it for SASL with one of "+
+				"the mechanisms %s", kmsg.NameForKey(r.Key), strings.Join(server.Mechanisms, ", "))
+		case !c.ln.handlers.supports(r.Key, r.Version):
+			err = c.reply(r, unsupportedApiVersions(c.ln.handlers))
+		default:
+			if err = c.decode(r, body); err == nil {
+				err = c.reply(r, c.srv.handleApiVersions(r).msg)
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+}
+
+// login runs SaslHandshake (KIP-43) and the exchange that follows, and sets c.identity.
+func (c *conn) login(ctx context.Context, server *authn.Server) error {
+	r, err := c.awaitHandshake(server)
+	if err != nil {
+		return err
+	}
+	mechanism := r.Msg.(*kmsg.SASLHandshakeRequest).Mechanism
+	resp := &kmsg.SASLHandshakeResponse{SupportedMechanisms: server.Mechanisms}
+	exchange := server.Begin(mechanism, c.ip)
+	if exchange == nil {
+		resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
+		return c.reject(ctx, r, resp, fmt.Errorf("the client requested the SASL mechanism %.32q, but the listener "+
+			"has only %s", mechanism, strings.Join(server.Mechanisms, ", ")))
+	}
+	if err := c.reply(r, resp); err != nil {
+		return err
+	}
+	// After version 0 of the handshake, the SASL messages are not wrapped in SaslAuthenticate (KIP-152).
+	for bare := r.Version == 0; ; {
+		if done, err := c.saslStep(ctx, exchange, mechanism, bare, server.MaxMessage); done || err != nil {
+			return err
+		}
+	}
+}
+
+// saslStep passes one message to the exchange and sends its reply.
+func (c *conn) saslStep(
+	ctx context.Context, exchange *authn.Exchange, mechanism string, bare bool, limit int,
+) (done bool, err error) {
+	renewing := !c.identity.Expires.IsZero()
+	if renewing {
+		limit = min(limit, maxRenewalMessage)
+	} else {
+		c.mechanism = mechanism
+	}
+	r, message, err := c.readSASLMessage(bare, limit)
+	if err != nil {
+		return false, err
+	}
+	reply, identity, failure := exchange.Step(ctx, message)
+	if renewing && (mechanism != c.mechanism || identity != nil && (identity.Principal != c.identity.Principal ||
+		identity.DelegationToken != c.identity.DelegationToken)) {
+		cause := errors.New("the principal and the SASL mechanism cannot change during re-authentication")
+		failure = &authn.Failure{Message: "Authentication failed: " + cause.Error(), Cause: cause}
+	}
+	if failure != nil {
+		return false, c.reject(ctx, r, &kmsg.SASLAuthenticateResponse{
+			ErrorCode: kerr.SaslAuthenticationFailed.Code, ErrorMessage: &failure.Message,
+		}, failure)
+	}
+	resp := &kmsg.SASLAuthenticateResponse{ErrorMessage: new(""), SASLAuthBytes: reply}
+	if done = identity != nil; done {
+		if c.identity = *identity; !identity.Expires.IsZero() {
+			resp.SessionLifetimeMillis = max(1, time.Until(identity.Expires).Milliseconds())
+		}
+	}
+	switch {
+	case !bare:
+		return done, c.reply(r, resp)
+	case done && mechanism == "GSSAPI": // the client does not expect a reply to its last message
+		return true, nil
+	}
+	return done, c.writeBytes(kbin.AppendBytes(nil, reply))
+}
+
+// readSASLMessage returns the next message of a mechanism, and its request unless it is bare.
+func (c *conn) readSASLMessage(bare bool, limit int) (r *Request, message []byte, err error) {
+	if bare {
+		message, err = c.readMessage(limit)
+		return nil, message, err
+	}
+	r, body, err := c.readSASLRequest(limit)
+	if err != nil {
+		return nil, nil, err
+	}
+	if r.Key != keySaslAuthenticate {
+		return nil, nil, fmt.Errorf("the client sent %s before it had completed authentication", kmsg.NameForKey(r.Key))
+	}
+	// Decoded by hand, because kmsg allocates much memory for tagged fields.
+	reader := kbin.Reader{Src: body}
+	if api, _ := wire.Lookup(r.Key); api.Flexible(r.Version) {
+		message = reader.CompactBytes()
+	} else {
+		message = reader.Bytes()
+	}
+	if !reader.Ok() {
+		return nil, nil, fmt.Errorf("%w: SaslAuthenticate is truncated", wire.ErrMalformed)
+	}
+	return r, message, nil
+}
+
+// checkSession returns an error if the connection's SASL session has expired.
+func (c *conn) checkSession() error {
+	if c.identity.Expires.IsZero() || time.Now().Before(c.identity.Expires) {
+		return nil
+	}
+	c.srv.metrics.authentication(c.ln.name, c.mechanism, "expired")
+	return errSessionExpired
+}

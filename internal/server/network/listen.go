@@ -1,0 +1,151 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"syscall"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/quota"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/security/authn"
+)
+
+// Listener is one endpoint that the server opens.
+type Listener struct {
+	Name    string     // as in listeners, e.g. PLAINTEXT
+	Address string     // host:port to bind; port 0 picks a free one
+	Scope   wire.Scope // ScopeController for those in controller.listener.names, else ScopeBroker
+	// Security is nil if the listener uses neither TLS nor SASL.
+	Security *authn.Listener
+	// Configured, unless nil, is closed when Security has its dynamic settings. Authentication waits for it.
+	Configured <-chan struct{}
+	// Dedicated marks the inter-broker listener of a broker that has other listeners for clients.
+	Dedicated bool
+}
+
+// ListenError reports a listener that could not be opened.
+type ListenError struct {
+	Listener string
+	Address  string
+	Err      error
+}
+
+func (e *ListenError) Error() string {
+	switch {
+	case errors.Is(e.Err, syscall.EADDRINUSE):
+		return fmt.Sprintf(
+			"listener %s: %s is in use by another process; stop it, or give the listener another port in listeners",
+			e.Listener, e.Address)
+	case errors.Is(e.Err, syscall.EADDRNOTAVAIL):
+		return fmt.Sprintf("listener %s: %s is not an address of this machine; bind one that is in listeners, and name the one clients use in advertised.listeners",
+			e.Listener, e.Address)
+	case errors.Is(e.Err, syscall.EACCES):
+		return fmt.Sprintf("listener %s: no permission to bind %s; ports below 1024 need privileges", e.Listener,
+			e.Address)
+	}
+	return fmt.Sprintf("listener %s: cannot listen on %s: %v", e.Listener, e.Address, e.Err)
+}
+
+func (e *ListenError) Unwrap() error { return e.Err }
+
+type listener struct {
+	name       string
+	scope      wire.Scope
+	security   *authn.Listener
+	configured <-chan struct{}
+	pending    *pendingConns // nil if security is
+	dedicated  bool
+	handlers   handlers
+	l          net.Listener
+	created    quota.Bucket // for its max.connection.creation.rate; guarded by Server.mu
+}
+
+// accept accepts connections until the listener is closed.
+func (s *Server) accept(ln *listener) {
+	pause := time.Duration(0)
+	for {
+		nc, err := ln.l.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil {
+			// The usual cause is a lack of file descriptors, so an immediate retry would fail too.
+			pause = backoff.Next(pause, 5*time.Millisecond, time.Second)
+			s.log.Warn("accept failed; retrying", "listener", ln.name, "cause", err, "pause", pause)
+			select {
+			case <-time.After(pause):
+			case <-s.running.Done():
+				return
+			}
+			continue
+		}
+		pause = 0
+		if s.paceConnection(ln, nc) {
+			s.admit(ln, nc)
+		}
+	}
+}
+
+// admit starts serving a connection, or closes it if it exceeds a connection limit.
+func (s *Server) admit(ln *listener, nc net.Conn) {
+	var ip net.IP
+	if a, ok := nc.RemoteAddr().(*net.TCPAddr); ok {
+		ip = a.IP
+	}
+	from := ip.String()
+	c := s.newConn(ln, nc, ip)
+	if ln.pending != nil {
+		ln.pending.awaitSlot(s.running.Done())
+	}
+	limit, value := s.register(c, from)
+	if limit == "max.connections" && s.evictStalled(ln) {
+		limit, value = s.register(c, from)
+	}
+	if limit != "" {
+		s.metrics.connectionRejected(limit)
+		s.logConnection(slog.LevelInfo, "connection rejected", "listener", ln.name, "client", c.remote, "limit", limit,
+			"value", value)
+		c.kill(errShutdown)
+		_ = nc.Close() // nothing was written
+		return
+	}
+	if ln.pending != nil {
+		c.pending = ln.pending.add(c, from)
+	}
+	s.metrics.connectionAccepted(ln.name)
+	wire.SetSocketBuffers(nc, s.opts.ReceiveBuffer, s.opts.SendBuffer)
+	go func() {
+		defer s.serving.Done()
+		defer s.forget(c, from)
+		c.serve()
+	}()
+}
+
+// register counts a connection, or returns the name and value of the limit that rejects it.
+func (s *Server) register(c *conn, from string) (limit string, value int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.stopped:
+		return "shutdown", 0
+	case len(s.conns) >= s.socketLimit(c.ln):
+		return "max.connections", s.socketLimit(c.ln)
+	}
+	if limit, value = s.quotas[c.ln.scope].acquire(c.ln, from); limit == "" {
+		s.conns[c] = struct{}{}
+		s.serving.Add(1)
+	}
+	return limit, value
+}
+
+func (s *Server) forget(c *conn, from string) {
+	defer close(c.forgotten)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.conns, c)
+	s.quotas[c.ln.scope].release(c.ln, from)
+}

@@ -1,0 +1,270 @@
+package log
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/quota"
+)
+
+// CleanerOptions holds the log.cleaner.* settings.
+type CleanerOptions struct {
+	Threads           int           // log.cleaner.threads
+	DedupeBufferBytes int64         // log.cleaner.dedupe.buffer.size, shared by all threads
+	LoadFactor        float64       // log.cleaner.io.buffer.load.factor
+	MaxBytesPerSecond float64       // log.cleaner.io.max.bytes.per.second, read and written; 0: no limit
+	Backoff           time.Duration // log.cleaner.backoff.ms
+}
+
+// DefaultCleanerOptions returns Kafka's defaults.
+func DefaultCleanerOptions() CleanerOptions {
+	return CleanerOptions{Threads: 1, DedupeBufferBytes: 128 << 20, LoadFactor: 0.9, Backoff: 15 * time.Second}
+}
+
+// CleanerStats holds the cleaner's statistics since startup.
+type CleanerStats struct {
+	Passes                  int64
+	BytesRead, BytesWritten int64 // segment sizes before and after cleaning
+	LastPass                time.Duration
+	MaxDirtyRatio           float64 // as of the last scan for work
+	UncleanableBytes        int64
+	Uncleanable             map[kafka.TopicPartition]Uncleanable
+	LastTime                time.Time // end of the last pass; zero if none
+}
+
+// Uncleanable describes why compaction of a log has stopped. It is retried after a repair or a restart.
+type Uncleanable struct {
+	Dir    string
+	Offset int64
+	Cause  string
+}
+
+// Cleaner compacts logs with cleanup.policy=compact, dirtiest first. It is safe for concurrent use.
+type Cleaner struct {
+	dirs  *Dirs
+	now   func() time.Time
+	sleep func(context.Context, time.Duration) error // replaced in tests
+
+	mu          sync.Mutex
+	o           CleanerOptions
+	busy        map[*Log]bool
+	uncleanable map[*Log]Uncleanable
+	stats       CleanerStats
+	allowance   quota.Bucket  // limits bytes read and written
+	changed     chan struct{} // signals an options change
+}
+
+// NewCleaner returns an idle cleaner. Call Run or CleanOne to compact.
+func NewCleaner(dirs *Dirs, o CleanerOptions) *Cleaner {
+	return &Cleaner{
+		dirs: dirs, now: dirs.o.Now, sleep: sleepFor, o: o, busy: map[*Log]bool{}, uncleanable: map[*Log]Uncleanable{},
+		changed: make(chan struct{}, 1),
+	}
+}
+
+func sleepFor(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// SetOptions restarts the cleaner threads if the options differ, so that a long backoff or throttle delay under the
+// old options does not outlast them. A pass in progress is aborted and repeated.
+func (c *Cleaner) SetOptions(o CleanerOptions) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.o == o {
+		return
+	}
+	c.o, c.allowance = o, quota.Bucket{}
+	select {
+	case c.changed <- struct{}{}:
+	default:
+	}
+}
+
+func (c *Cleaner) options() CleanerOptions {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.o
+}
+
+// Run compacts logs until ctx is done, then waits for the cleaner threads to exit.
+func (c *Cleaner) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		var threads sync.WaitGroup
+		current, stop := context.WithCancel(ctx)
+		for range c.options().Threads {
+			threads.Go(func() { c.thread(current) })
+		}
+		select {
+		case <-c.changed:
+		case <-ctx.Done():
+		}
+		stop()
+		threads.Wait()
+	}
+}
+
+// thread cleans logs in a loop and backs off when idle or after an error.
+func (c *Cleaner) thread(ctx context.Context) {
+	for ctx.Err() == nil {
+		if cleaned, _ := c.CleanOne(ctx); cleaned {
+			continue
+		}
+		if c.sleep(ctx, max(c.options().Backoff, time.Millisecond)) != nil {
+			return
+		}
+	}
+}
+
+// Stats returns a snapshot of the statistics.
+func (c *Cleaner) Stats() CleanerStats {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.stats
+	s.Uncleanable = map[kafka.TopicPartition]Uncleanable{}
+	for l, why := range c.uncleanable {
+		s.Uncleanable[l.tp()] = why
+		s.UncleanableBytes += l.Size()
+	}
+	return s
+}
+
+// CleanOne compacts the dirtiest eligible log and reports whether a pass completed.
+func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
+	now := c.now()
+	l, d := c.choose(now)
+	if l == nil {
+		return false, nil
+	}
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.busy, l)
+	}()
+	ld := c.dirs.dirOf(l)
+	// Flush first. Recovery treats offset gaps above the recovery point as data loss. Also, a commit marker may be in
+	// the active segment: losing it would leave records superseded by an uncommitted transaction.
+	if err := l.Flush(); err != nil {
+		return false, err
+	}
+	if err := c.dirs.savePositions(ld); err != nil {
+		return false, c.failed(ld, err)
+	}
+	o := c.options()
+	r, err := l.clean(d, cleanOptions{now: now, mapBytes: o.DedupeBufferBytes / int64(max(o.Threads, 1)),
+		mapLoad:   o.LoadFactor,
+		cancelled: ctx.Done(), throttle: func(bytes int) error { return c.throttle(ctx, bytes) }})
+	var bad *uncleanableError
+	switch {
+	case errors.As(err, &bad):
+		c.markUncleanable(l, bad)
+		return false, err
+	case err != nil:
+		return false, err
+	}
+	c.mu.Lock()
+	c.stats.Passes++
+	c.stats.BytesRead += r.BytesBefore
+	c.stats.BytesWritten += r.BytesAfter
+	c.stats.LastPass, c.stats.LastTime = c.now().Sub(now), c.now()
+	c.mu.Unlock()
+	return true, c.failed(ld, c.dirs.saveCleanedTo(ld))
+}
+
+// failed takes ld offline after a checkpoint write error other than a full disk, and returns err.
+func (c *Cleaner) failed(ld *logDir, err error) error {
+	if err != nil && ld.failure() == nil && !IsFull(err) {
+		c.dirs.MarkOffline(ld.path, err)
+	}
+	return err
+}
+
+// choose claims the dirtiest log that no other thread is cleaning.
+func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
+	logs := c.dirs.Logs()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.forget(logs)
+	c.stats.MaxDirtyRatio = 0
+	for _, l := range logs {
+		if !c.busy[l] && l.repaired.Swap(false) {
+			delete(c.uncleanable, l)
+		}
+		conf := l.config.Load()
+		if _, given := c.uncleanable[l]; given || c.busy[l] || !conf.Cleanup.Compacts() || l.broken.Load() != nil {
+			continue
+		}
+		d, reset, err := l.Dirtiness(now)
+		if err != nil {
+			continue
+		}
+		if reset {
+			c.dirs.o.Logger.Warn("cleaner checkpoint out of range; cleaning from the log start offset",
+				"topic", l.o.Topic, "partition", l.o.Partition,
+				"checkpoint", l.cleanedTo.Load(), "logStart", d.FirstDirty)
+			l.cleanedTo.Store(-1)
+		}
+		c.stats.MaxDirtyRatio = max(c.stats.MaxDirtyRatio, d.Ratio())
+		if d.Cleanable(conf.MinCleanableRatio) && (best == nil || d.Ratio() > dirt.Ratio()) {
+			best, dirt = l, d
+		}
+	}
+	if best != nil {
+		c.busy[best] = true
+	}
+	return best, dirt
+}
+
+// forget removes deleted logs from the uncleanable set.
+func (c *Cleaner) forget(logs []*Log) {
+	if len(c.uncleanable) == 0 {
+		return
+	}
+	open := make(map[*Log]bool, len(logs))
+	for _, l := range logs {
+		open[l] = true
+	}
+	maps.DeleteFunc(c.uncleanable, func(l *Log, _ Uncleanable) bool { return !open[l] })
+}
+
+func (c *Cleaner) markUncleanable(l *Log, why *uncleanableError) {
+	c.mu.Lock()
+	c.uncleanable[l] = Uncleanable{Dir: l.logDir, Offset: why.Offset, Cause: why.Err.Error()}
+	c.mu.Unlock()
+	l.Suspect(why.Offset)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.event(Event{Kind: EventUncleanable, From: why.Offset, To: l.leo, Cause: why.Err.Error()})
+}
+
+// throttleAhead is the delay that may accumulate before the cleaner sleeps.
+const throttleAhead = 300 * time.Millisecond
+
+// throttle accounts for bytes read or written and sleeps if the rate limit is exceeded.
+func (c *Cleaner) throttle(ctx context.Context, bytes int) error {
+	c.mu.Lock()
+	rate := c.o.MaxBytesPerSecond
+	if rate <= 0 {
+		c.mu.Unlock()
+		return nil
+	}
+	c.allowance.Refill(c.now(), rate, 0)
+	c.allowance.Take(float64(bytes))
+	ahead := c.allowance.Delay()
+	c.mu.Unlock()
+	if ahead <= throttleAhead {
+		return nil
+	}
+	return c.sleep(ctx, ahead)
+}

@@ -1,0 +1,688 @@
+package log
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/diskspace"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// Names of the lock file and the clean shutdown marker in a log directory.
+const (
+	LockName          = ".lock"
+	CleanShutdownName = ".kafka_cleanshutdown"
+)
+
+// ErrNoLogDir is returned when all log directories are offline.
+var ErrNoLogDir = errors.New("no log directory is online")
+
+// DirsOptions configures OpenDirs.
+type DirsOptions struct {
+	FS    vfs.FS
+	Paths []string
+	// RecoveryThreads is how many logs are opened at once per directory; 0 means 2.
+	RecoveryThreads int
+	Now             func() time.Time
+	Logger          *slog.Logger
+	OnEvent         func(Event)
+	// OnOffline is called once for each directory that goes offline, with no locks held.
+	OnOffline func(dir string, cause error)
+	// Failed maps paths that have already failed to the cause. They start offline.
+	Failed map[string]error
+	// MaxOpenFiles limits the number of open segment files. 0 means no limit.
+	MaxOpenFiles int
+	// Limits are the free-space thresholds of each directory. The zero value disables them. See SetDiskLimits.
+	Limits diskspace.Limits
+	// Background, if set, replaces the worker goroutines, for simulation. It is called with locks held and must queue
+	// the task to run later, in order.
+	Background func(func())
+}
+
+// Dirs manages a broker's log directories and their logs, like Kafka's LogManager. It is safe for concurrent use.
+type Dirs struct {
+	o    DirsOptions
+	dirs []*logDir
+
+	mu     sync.Mutex
+	logs   map[kafka.TopicPartition]*Log
+	sorted []*Log // cache for Logs; nil when stale
+	// futures holds the future logs of partitions that are moving between directories.
+	futures map[kafka.TopicPartition]*Log
+	orphans []*Log // closed future logs without a current log
+	loaded  bool
+	closed  bool
+
+	producers ProducerTotal
+	handles   *Handles
+	grace     atomic.Pointer[Grace]
+
+	choosing sync.Mutex // held while a directory is chosen for a new log
+
+	growth struct {
+		sync.Mutex
+		marked, markedBefore time.Time // times of the last two size samples
+	}
+
+	loading loading
+
+	wg   sync.WaitGroup
+	work chan func()
+}
+
+// maxFlushes limits concurrent deferred flushes per directory, since each blocks an OS thread.
+const maxFlushes = 64
+
+// logDir is one log directory.
+type logDir struct {
+	path  string
+	lock  io.Closer
+	count atomic.Int64 // number of logs, including those being created
+	// cordoned directories get no new logs
+	cordoned atomic.Bool
+
+	shared Options // options common to all logs in the directory
+	space  *diskspace.Monitor
+	// lowSpace is set at the soft limit, where file.delete.delay.ms is ignored.
+	lowSpace atomic.Bool
+	// full is set when free space has reached the reserve.
+	full atomic.Bool
+	// The level that CheckDiskSpace last reported, and when.
+	reportedLevel diskspace.Level
+	reportedAt    time.Time
+
+	mu      sync.Mutex
+	offline error // cause of the failure; nil while online
+	// Contents of the checkpoint files.
+	recoveryPoints, logStarts, highWatermarks, cleanedTo, topicIDs map[kafka.TopicPartition]int64
+	// a partition missing from recoveryPoints was never flushed
+	pointsComplete   bool
+	clean            bool
+	cleanBrokerEpoch int64 // -1 unknown
+	pending          []pendingDelete
+	discarded        []Discarded
+	// partitions on disk that failed to open
+	unopened map[kafka.TopicPartition]bool
+	writeMu  sync.Mutex // serializes checkpoint writes
+	// topicIDsStale is set if a log was added since TopicIDCheckpoint was written.
+	topicIDsStale atomic.Bool
+	// flushSlots is a semaphore for deferred flushes.
+	flushSlots chan struct{}
+	// requests counts calls of savePositions; saved is the count covered by the last write.
+	requests, saved atomic.Int64
+	// prepared counts the directories of new logs; preparedSynced, guarded by writeMu, those that are durable.
+	prepared       atomic.Int64
+	preparedSynced int64
+}
+
+// OpenDirs creates and locks the log directories, reads their checkpoints, and consumes their clean shutdown markers.
+//
+// If another process holds a lock, it returns an error wrapping vfs.ErrLocked and modifies no data. Other failures take
+// a directory offline; if none remains, it returns ErrNoLogDir.
+func OpenDirs(o DirsOptions) (*Dirs, error) {
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	if o.Logger == nil {
+		o.Logger = slog.Default()
+	}
+	if o.RecoveryThreads <= 0 {
+		o.RecoveryThreads = 2
+	}
+	if o.MaxOpenFiles <= 0 {
+		o.MaxOpenFiles = math.MaxInt
+	}
+	d := &Dirs{
+		o: o, logs: map[kafka.TopicPartition]*Log{}, futures: map[kafka.TopicPartition]*Log{},
+		work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles),
+	}
+	for _, p := range o.Paths {
+		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1,
+			flushSlots: make(chan struct{}, maxFlushes), unopened: map[kafka.TopicPartition]bool{},
+			space: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
+		d.share(d.dirs[len(d.dirs)-1])
+	}
+	for _, ld := range d.dirs {
+		if ld.offline = o.Failed[ld.path]; ld.offline != nil {
+			continue
+		}
+		if err := d.lockDir(ld); err != nil {
+			if errors.Is(err, vfs.ErrLocked) {
+				d.unlock()
+				return nil, fmt.Errorf("log directory %s is in use: %w", ld.path, err)
+			}
+			ld.offline = err
+		}
+	}
+	for _, ld := range d.dirs {
+		if ld.offline == nil {
+			d.releaseAtStart(ld)
+			ld.offline = d.readDir(ld)
+		}
+	}
+	if len(d.Online()) == 0 {
+		d.unlock()
+		return nil, fmt.Errorf("%w: %w", ErrNoLogDir, d.dirs[0].offline)
+	}
+	for _, ld := range d.dirs {
+		if ld.offline != nil {
+			ledger.Record(d.o.Logger, ledger.Entry{
+				Reason: ledger.DirectoryOffline, Cause: fmt.Sprint(ld.offline), Info: ledger.DiskInfo{Dir: ld.path},
+			})
+		}
+	}
+	for range d.dirs {
+		d.wg.Add(1)
+		go d.background()
+	}
+	return d, nil
+}
+
+// background runs queued tasks until Close.
+func (d *Dirs) background() {
+	defer d.wg.Done()
+	for f := range d.work {
+		f()
+	}
+}
+
+func (d *Dirs) lockDir(ld *logDir) error {
+	if err := d.o.FS.MkdirAll(ld.path, 0o755); err != nil {
+		return err
+	}
+	_ = d.o.FS.SyncDir(filepath.Dir(ld.path)) // best effort: the parent may be unreadable
+	lock, err := d.o.FS.Lock(filepath.Join(ld.path, LockName))
+	if err != nil {
+		return err
+	}
+	ld.lock = lock
+	return nil
+}
+
+func (d *Dirs) unlock() {
+	for _, ld := range d.dirs {
+		if ld.locked() {
+			// Unlink before unlocking, so that another process cannot lock a file that is about to be removed.
+			_ = d.o.FS.Remove(filepath.Join(ld.path, LockName))
+			ld.unlock()
+		}
+	}
+}
+
+func (ld *logDir) locked() bool {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	return ld.lock != nil
+}
+
+func (ld *logDir) unlock() {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	if ld.lock != nil {
+		ld.lock.Close()
+		ld.lock = nil
+	}
+}
+
+// readDir consumes the clean shutdown marker and reads the checkpoints.
+func (d *Dirs) readDir(ld *logDir) error {
+	marker := filepath.Join(ld.path, CleanShutdownName)
+	data, err := vfs.ReadFile(d.o.FS, marker)
+	switch {
+	case err == nil:
+		ld.clean, ld.cleanBrokerEpoch = true, parseCleanShutdown(data)
+		if err := d.o.FS.Remove(marker); err != nil {
+			return err
+		}
+		if err := d.o.FS.SyncDir(ld.path); err != nil {
+			return err
+		}
+	case !isNotExist(err):
+		return err
+	default:
+		// A killed process may not have synced its checkpoint renames. Make them durable before relying on them.
+		if err := d.o.FS.SyncDir(ld.path); err != nil {
+			return err
+		}
+	}
+	for _, c := range ld.checkpoints() {
+		got, err := readCheckpoint(d.o.FS, filepath.Join(ld.path, c.name), d.o.Now(), func(err error) {
+			d.o.Logger.Warn("ignoring corrupt checkpoint file", "dir", ld.path, "cause", err)
+		})
+		if err != nil {
+			return err
+		}
+		*c.content = got
+	}
+	if err := d.compareLogStartCopy(ld); err != nil {
+		return err
+	}
+	return d.foundPositions(ld)
+}
+
+// checkpoint pairs a checkpoint file name with its cached content.
+type checkpoint struct {
+	name    string
+	content *map[kafka.TopicPartition]int64
+}
+
+func (ld *logDir) checkpoints() [5]checkpoint {
+	return [5]checkpoint{{RecoveryPointCheckpoint, &ld.recoveryPoints}, {LogStartCheckpoint, &ld.logStarts},
+		{HighWatermarkCheckpoint, &ld.highWatermarks}, {CleanerCheckpoint, &ld.cleanedTo},
+		{TopicIDCheckpoint, &ld.topicIDs}}
+}
+
+// foundPositions sets pointsComplete, unless the directory has partitions but no recovery point checkpoint. It writes
+// an empty checkpoint in a new directory.
+func (d *Dirs) foundPositions(ld *logDir) error {
+	path := filepath.Join(ld.path, RecoveryPointCheckpoint)
+	_, err := d.o.FS.Stat(path)
+	if err == nil {
+		ld.pointsComplete = true
+		return nil
+	}
+	if !isNotExist(err) {
+		return err
+	}
+	entries, err := d.o.FS.ReadDir(ld.path)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(entries, os.DirEntry.IsDir) {
+		return nil
+	}
+	ld.pointsComplete = true
+	return vfs.WriteFileAtomic(d.o.FS, path, formatCheckpoint(nil))
+}
+
+// Online returns the paths of the online directories.
+func (d *Dirs) Online() []string { return d.list(func(ld *logDir) bool { return ld.failure() == nil }) }
+
+// Offline returns the paths of the offline directories.
+func (d *Dirs) Offline() []string {
+	return d.list(func(ld *logDir) bool { return ld.failure() != nil })
+}
+
+func (d *Dirs) list(matches func(*logDir) bool) []string {
+	var out []string
+	for _, ld := range d.dirs {
+		if matches(ld) {
+			out = append(out, ld.path)
+		}
+	}
+	return out
+}
+
+func (ld *logDir) failure() error {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	return ld.offline
+}
+
+func (d *Dirs) dir(path string) (*logDir, bool) {
+	path = filepath.Clean(path)
+	for _, ld := range d.dirs {
+		if ld.path == path {
+			return ld, true
+		}
+	}
+	return nil, false
+}
+
+// CleanBrokerEpoch returns the broker epoch of the last clean shutdown (KIP-966). It returns false unless all
+// directories are online and their markers agree.
+func (d *Dirs) CleanBrokerEpoch() (int64, bool) {
+	epoch := d.dirs[0].cleanBrokerEpoch
+	for _, ld := range d.dirs {
+		if ld.failure() != nil || !ld.clean || ld.cleanBrokerEpoch < 0 || ld.cleanBrokerEpoch != epoch {
+			return 0, false
+		}
+	}
+	return epoch, true
+}
+
+// MarkOffline fails all logs of a directory, stops checkpointing it and releases its lock. The directory stays offline
+// until restart.
+func (d *Dirs) MarkOffline(path string, cause error) {
+	ld, ok := d.dir(path)
+	if !ok {
+		return
+	}
+	ld.mu.Lock()
+	first := ld.offline == nil
+	if first {
+		ld.offline = cause
+	}
+	ld.mu.Unlock()
+	if !first {
+		return
+	}
+	ledger.Record(d.o.Logger, ledger.Entry{
+		Reason: ledger.DirectoryOffline, Cause: fmt.Sprint(cause), Info: ledger.DiskInfo{Dir: path},
+	})
+	for _, l := range d.everyLog() {
+		if d.dirOf(l) == ld {
+			l.MarkOffline(cause)
+		}
+	}
+	ld.unlock()
+	if d.o.OnOffline != nil {
+		d.o.OnOffline(ld.path, cause)
+	}
+}
+
+func (d *Dirs) dirOf(l *Log) *logDir {
+	for _, ld := range d.dirs {
+		if ld.path == l.logDir {
+			return ld
+		}
+	}
+	return nil
+}
+
+// Log returns a partition's log. A log in an offline directory is still returned, but its operations fail.
+func (d *Dirs) Log(topic string, partition int32) (*Log, bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l, ok := d.logs[kafka.TopicPartition{Topic: topic, Partition: partition}]
+	return l, ok
+}
+
+// Logs returns all open logs, sorted by partition name. The caller must not modify the slice.
+func (d *Dirs) Logs() []*Log {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.sorted == nil {
+		out := make([]*Log, 0, len(d.logs))
+		for _, l := range d.logs {
+			out = append(out, l)
+		}
+		slices.SortFunc(out, func(a, b *Log) int { return kafka.TopicPartition.Compare(a.tp(), b.tp()) })
+		d.sorted = out
+	}
+	return d.sorted
+}
+
+func (l *Log) tp() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: l.o.Topic, Partition: l.o.Partition}
+}
+
+// options returns the Options for opening a log in ld.
+func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID [16]byte, c Config) Options {
+	get := func(m map[kafka.TopicPartition]int64) int64 {
+		if v, ok := m[tp]; ok {
+			return v
+		}
+		return -1
+	}
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	point := get(ld.recoveryPoints)
+	if point < 0 && ld.pointsComplete {
+		point = 0
+	}
+	o := ld.shared
+	o.Dir, o.Topic, o.Partition, o.TopicID, o.Config = dir, tp.Topic, tp.Partition, topicID, c
+	o.RecoveryPoint, o.LogStart, o.HighWatermark, o.CleanedTo =
+		point, get(ld.logStarts), get(ld.highWatermarks), get(ld.cleanedTo)
+	o.Clean = ld.clean
+	return o
+}
+
+// share initializes ld.shared.
+func (d *Dirs) share(ld *logDir) {
+	ld.shared = Options{
+		FS: d.o.FS, Now: d.o.Now, Logger: d.o.Logger, OnEvent: d.o.OnEvent,
+		OnOffline: func(se *StorageError) {
+			// This runs with Log.mu held and MarkOffline locks every log, so defer it.
+			d.enqueue(func() { d.MarkOffline(ld.path, se) })
+		},
+		SavePositions: func() error { return d.savePositions(ld) },
+		Background:    d.enqueue,
+		Flush:         d.o.Background,
+		FlushSlots:    ld.flushSlots,
+		Scanned:       func(bytes int64) { d.loading.bytesDone.Add(bytes) },
+		Producers:     &d.producers,
+		space:         ld.space,
+		discards:      d.discardSink(ld),
+		Handles:       d.handles,
+	}
+}
+
+// Handles returns the statistics of the segment file cache.
+func (d *Dirs) Handles() HandleStats { return d.handles.Stats() }
+
+// enqueue runs f on a background worker, or on a new goroutine if the queue is full. After Close it drops f.
+func (d *Dirs) enqueue(f func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.closed {
+		return
+	}
+	if d.o.Background != nil {
+		d.o.Background(f)
+		return
+	}
+	select {
+	case d.work <- f:
+	default:
+		d.wg.Add(1)
+		go func() {
+			defer d.wg.Done()
+			f()
+		}()
+	}
+}
+
+// reportOpen takes ld offline if err is a disk failure other than a full disk, and returns the error.
+func (d *Dirs) reportOpen(ld *logDir, err error) error {
+	var se *StorageError
+	if !errors.As(err, &se) || !se.Offline {
+		return err
+	}
+	if IsFull(err) {
+		return &StorageError{Dir: se.Dir, Op: se.Op, Err: se.Err}
+	}
+	d.MarkOffline(ld.path, err)
+	return err
+}
+
+// Cordon replaces the set of directories that get no new logs (KIP-1066). "*" matches all.
+func (d *Dirs) Cordon(paths []string) {
+	for _, ld := range d.dirs {
+		ld.cordoned.Store(slices.Contains(paths, ld.path) || slices.Contains(paths, "*"))
+	}
+}
+
+// Cordoned lists the directories that get no new logs.
+func (d *Dirs) Cordoned() []string {
+	var paths []string
+	for _, ld := range d.dirs {
+		if ld.cordoned.Load() {
+			paths = append(paths, ld.path)
+		}
+	}
+	return paths
+}
+
+// choose returns the directory at path or, if path is empty, the best online one: preferably not cordoned, then not
+// full, then with the fewest logs. It increments the directory's log count, which the caller must undo if no log is
+// created.
+func (d *Dirs) choose(path string) (*logDir, error) {
+	if path != "" {
+		ld, ok := d.dir(path)
+		if !ok {
+			return nil, fmt.Errorf("%s is not a log directory", path)
+		}
+		if err := ld.failure(); err != nil {
+			return nil, &StorageError{Dir: path, Op: "create", Err: err, Offline: true}
+		}
+		ld.count.Add(1)
+		return ld, nil
+	}
+	d.choosing.Lock()
+	defer d.choosing.Unlock()
+	var best *logDir
+	for _, ld := range d.dirs {
+		if ld.failure() != nil {
+			continue
+		}
+		if best == nil ||
+			cmp.Or(compareBool(ld.cordoned.Load(), best.cordoned.Load()), compareBool(ld.full.Load(), best.full.Load()),
+				cmp.Compare(ld.count.Load(), best.count.Load())) < 0 {
+			best = ld
+		}
+	}
+	if best == nil {
+		return nil, &StorageError{Dir: d.dirs[0].path, Op: "create", Err: ErrNoLogDir, Offline: true}
+	}
+	best.count.Add(1)
+	return best, nil
+}
+
+// compareBool orders false before true.
+func compareBool(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
+}
+
+// Holds returns the online directory that contains tp, whether or not its log is open.
+func (d *Dirs) Holds(tp kafka.TopicPartition) (path string, ok bool) {
+	for _, ld := range d.dirs {
+		if ld.failure() != nil {
+			continue
+		}
+		if _, err := d.o.FS.Stat(filepath.Join(ld.path, tp.String())); err == nil {
+			return ld.path, true
+		}
+	}
+	return "", false
+}
+
+// DirOf returns the log directory of an open log.
+func (d *Dirs) DirOf(tp kafka.TopicPartition) (string, bool) {
+	l, ok := d.Log(tp.Topic, tp.Partition)
+	if !ok {
+		return "", false
+	}
+	return filepath.Dir(l.Dir()), true
+}
+
+// Close closes all logs and writes the checkpoints. Each directory in which that succeeds before ctx is done gets a
+// clean shutdown marker with brokerEpoch (-1 if unknown).
+func (d *Dirs) Close(ctx context.Context, brokerEpoch int64) error {
+	d.mu.Lock()
+	if d.closed {
+		d.mu.Unlock()
+		return nil
+	}
+	d.closed = true
+	close(d.work)
+	d.mu.Unlock()
+	d.wg.Wait()
+	errs := make([]error, len(d.dirs))
+	var wg sync.WaitGroup
+	for i, ld := range d.dirs {
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			errs[i] = d.closeDir(ctx, ld, brokerEpoch)
+		}()
+	}
+	wg.Wait()
+	d.unlock()
+	return errors.Join(errs...)
+}
+
+// Abandon unlocks the directories without writing to them. Use it if startup fails before Load.
+func (d *Dirs) Abandon() {
+	d.mu.Lock()
+	closed := d.closed
+	d.closed = true
+	d.mu.Unlock()
+	if closed {
+		return
+	}
+	close(d.work)
+	d.wg.Wait()
+	d.unlock()
+}
+
+// closersPerThread is the number of logs closed concurrently per recovery thread, so that the file system can merge
+// their syncs. With a single recovery thread, logs are closed serially.
+const closersPerThread = 8
+
+// closeLogs closes the logs in ld, until ctx ends.
+func (d *Dirs) closeLogs(ctx context.Context, ld *logDir) (errs []error) {
+	logs := make(chan *Log)
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	closers := 1
+	if d.o.RecoveryThreads > 1 {
+		closers = closersPerThread * d.o.RecoveryThreads
+	}
+	for range closers {
+		wg.Go(func() {
+			for l := range logs {
+				if err := l.Close(); err != nil {
+					mu.Lock()
+					errs = append(errs, err)
+					mu.Unlock()
+				}
+			}
+		})
+	}
+	for _, l := range d.everyLog() {
+		if ctx.Err() == nil && d.dirOf(l) == ld {
+			logs <- l
+		}
+	}
+	close(logs)
+	wg.Wait()
+	return errs
+}
+
+func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) error {
+	errs := d.closeLogs(ctx, ld)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if off := ld.failure(); off != nil {
+		return nil
+	}
+	if err := d.savePositions(ld); err != nil {
+		errs = append(errs, err)
+	}
+	d.mu.Lock()
+	complete := d.loaded || ld.clean
+	d.mu.Unlock()
+	ld.mu.Lock()
+	unrecovered := len(ld.unopened) > 0 && !ld.clean
+	ld.mu.Unlock()
+	// Omit the marker if any log still needs recovery.
+	if len(errs) > 0 || !complete || unrecovered {
+		return errors.Join(errs...)
+	}
+	if err := d.writeLogStartCopy(ld, brokerEpoch); err != nil {
+		return err
+	}
+	return vfs.WriteFileAtomic(d.o.FS, filepath.Join(ld.path, CleanShutdownName), formatCleanShutdown(brokerEpoch))
+}

@@ -1,0 +1,173 @@
+package log
+
+import (
+	"errors"
+	"path/filepath"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+)
+
+// Create returns the log of tp, creating it if necessary in the directory at path or, if path is empty, in the online
+// directory with the fewest logs. Unless isNew is set, creation fails while any directory is offline, since the log may
+// exist there.
+func (d *Dirs) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, path string, isNew bool) (*Log, error) {
+	return d.Place(path).Create(tp, topicID, c, isNew)
+}
+
+// Place reserves a directory for a new log. Call Create on it exactly once.
+type Place struct {
+	// LastCopy becomes Options.LastCopy, for a log that exists but that Load could not open.
+	LastCopy bool
+
+	d        *Dirs
+	ld       *logDir
+	err      error // why no directory was chosen, or why Prepare failed
+	prepared bool
+	number   int64 // value of ld.prepared after Prepare
+}
+
+// Place chooses the directory of a new log ahead of its creation, so that logs created concurrently are placed
+// deterministically.
+func (d *Dirs) Place(path string) *Place {
+	ld, err := d.choose(path)
+	return &Place{d: d, ld: ld, err: err}
+}
+
+// Prepare does the writes of Create that need no sync. It is optional; Create returns its errors, and must get the same
+// arguments. Preparing many logs before creating any lets their syncs share the file system's metadata writes.
+func (p *Place) Prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) {
+	if _, open := p.d.Log(tp.Topic, tp.Partition); !open && !p.prepared {
+		if p.prepared, p.err = true, p.prepare(tp, topicID, isNew); p.err == nil {
+			p.number = p.ld.prepared.Add(1)
+		}
+	}
+}
+
+func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) error {
+	d, ld := p.d, p.ld
+	if off := d.Offline(); len(off) > 0 && !isNew && !p.holds(tp) {
+		return &StorageError{Dir: off[0], Op: "create " + tp.String(),
+			Err:     errors.New("the partition may exist in this offline directory"),
+			Offline: true}
+	}
+	if p.err != nil {
+		return p.err
+	}
+	dir := filepath.Join(ld.path, tp.String())
+	if err := d.moveAwayEarlierTopic(ld, tp, topicID); err != nil {
+		return d.reportOpen(ld, err)
+	}
+	if _, err := d.o.FS.Stat(dir); !isNotExist(err) {
+		return d.checkExisting(ld, tp, topicID)
+	}
+	// Do not inherit the checkpointed offsets of a deleted topic with the same name.
+	if err := d.dropFromCheckpoints(ld, tp); err != nil {
+		return err
+	}
+	err := d.o.FS.MkdirAll(dir, 0o755)
+	if err == nil && topicID != ([16]byte{}) {
+		err = vfs.ReplaceFile(d.o.FS, filepath.Join(dir, PartitionMetadataName), formatPartitionMetadata(topicID))
+	}
+	if err != nil {
+		return d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create " + tp.String(), Err: err, Offline: true})
+	}
+	return nil
+}
+
+// moveAwayEarlierTopic renames the directory of tp if it failed to open, and belongs to a deleted topic of the same name.
+// Delete removes only open logs, so that directory would keep the new topic's replica offline until a restart.
+func (d *Dirs) moveAwayEarlierTopic(ld *logDir, tp kafka.TopicPartition, topicID [16]byte) error {
+	ld.mu.Lock()
+	unopened := ld.unopened[tp]
+	// The directory also has another ID if its partition.metadata is damaged. An empty log would then replace its records.
+	belongsToTopic := ld.topicIDs[tp] == hashTopicID(topicID)
+	ld.mu.Unlock()
+	if !unopened || belongsToTopic || topicID == ([16]byte{}) {
+		return nil
+	}
+	dir := filepath.Join(ld.path, tp.String())
+	if id, unreadable := ReadPartitionMetadata(d.o.FS, dir); unreadable != nil || id == topicID {
+		return nil // checkExisting decides
+	}
+	if err := d.stray(ld, tp, dir, "it belongs to an earlier topic with this name"); err != nil {
+		return err
+	}
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	delete(ld.unopened, tp)
+	return nil
+}
+
+// checkExisting returns an error if the directory of tp, which is not open, cannot be shown to belong to topicID.
+func (d *Dirs) checkExisting(ld *logDir, tp kafka.TopicPartition, topicID [16]byte) error {
+	ld.mu.Lock()
+	ld.unopened[tp] = true // preserve its checkpoints until it is open
+	ld.mu.Unlock()
+	dir := filepath.Join(ld.path, tp.String())
+	_, unreadable := ReadPartitionMetadata(d.o.FS, dir)
+	if diskFailed(unreadable) {
+		return d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true})
+	}
+	if unreadable != nil {
+		return d.reportOpen(ld, checkUnidentified(d.o.FS, dir, topicID, unreadable))
+	}
+	return nil
+}
+
+// Create is like Dirs.Create, in the reserved directory.
+func (p *Place) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool) (*Log, error) {
+	l, created, err := p.create(tp, topicID, c, isNew)
+	if !created && p.ld != nil {
+		p.ld.count.Add(-1)
+	}
+	return l, err
+}
+
+func (p *Place) create(
+	tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool,
+) (l *Log, created bool, err error) {
+	d, ld := p.d, p.ld
+	if l, ok := d.Log(tp.Topic, tp.Partition); ok {
+		return l, false, l.Err()
+	}
+	if p.Prepare(tp, topicID, isNew); p.err != nil {
+		return nil, false, p.err
+	}
+	if err := d.syncPrepared(ld, p.number); err != nil {
+		return nil, false, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create " + tp.String(), Err: err, Offline: true})
+	}
+	o := d.options(ld, tp, filepath.Join(ld.path, tp.String()), topicID, c)
+	o.LastCopy = p.LastCopy
+	if l, err = Open(o); err != nil {
+		return nil, false, d.reportOpen(ld, err)
+	}
+	if other, ok := d.add(ld, l); !ok {
+		return other, false, other.Err()
+	}
+	return l, true, nil
+}
+
+// syncPrepared makes the first n prepared directories of ld durable. One sync covers all that exist when it starts.
+func (d *Dirs) syncPrepared(ld *logDir, n int64) error {
+	ld.writeMu.Lock()
+	defer ld.writeMu.Unlock()
+	if ld.preparedSynced >= n {
+		return nil
+	}
+	covered := ld.prepared.Load()
+	if err := d.o.FS.SyncDir(ld.path); err != nil {
+		return err
+	}
+	ld.preparedSynced = covered
+	return nil
+}
+
+// holds reports whether the chosen log directory has a directory of tp.
+func (p *Place) holds(tp kafka.TopicPartition) bool {
+	if p.ld == nil {
+		return false
+	}
+	_, err := p.d.o.FS.Stat(filepath.Join(p.ld.path, tp.String()))
+	return err == nil
+}

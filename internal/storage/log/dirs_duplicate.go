@@ -1,0 +1,74 @@
+package log
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// duplicateDirError reports a partition found in two log directories.
+type duplicateDirError struct{ first, second string }
+
+func (e *duplicateDirError) Error() string {
+	return fmt.Sprintf("the same partition is in %s and in %s; compare them with stele log dump, move the outdated one "+
+		"out of its log directory, and restart", e.first, e.second)
+}
+
+// resolveDuplicates renames the unassigned copy of a partition that is in two directories to -stray, before any log is
+// opened. That happens when a replica was created again while its directory was offline, and the directory has returned.
+// names lists the subdirectories of each log directory.
+//
+// The assignment in the metadata can lag behind, so it returns *duplicateDirError rather than give up the more complete
+// copy of a required replica.
+func (d *Dirs) resolveDuplicates(names map[*logDir][]string, judge func(kafka.TopicPartition, [16]byte) Verdict) error {
+	copies := map[string]int{}
+	for _, all := range names {
+		for _, name := range all {
+			copies[name]++
+		}
+	}
+	for _, ld := range d.dirs {
+		for _, name := range slices.Clone(names[ld]) {
+			if copies[name] < 2 || ld.failure() != nil {
+				continue
+			}
+			tp, suffix, ok := parseDirName(name)
+			path := filepath.Join(ld.path, name)
+			id, err := ReadPartitionMetadata(d.o.FS, path)
+			if !ok || suffix != "" || err != nil {
+				continue
+			}
+			v := judge(tp, id)
+			assigned, ok := d.dir(v.Assigned)
+			if v.Assigned == "" || !ok || assigned == ld || assigned.failure() != nil ||
+				!slices.Contains(names[assigned], name) {
+				continue
+			}
+			kept := filepath.Join(assigned.path, name)
+			keptID, err := ReadPartitionMetadata(d.o.FS, kept)
+			switch {
+			case err == nil && keptID != id, err != nil && onlyPrepared(d.o.FS, kept):
+				continue // no copy of this replica
+			case diskFailed(err) && !v.Required:
+				continue // loadDir takes that directory offline
+			case err != nil, v.Required && d.mayBeAhead(tp, ld, assigned):
+				return &duplicateDirError{path, kept}
+			}
+			if err := d.stray(ld, tp, path, "the metadata names the copy in "+assigned.path); err != nil {
+				d.MarkOffline(ld.path, err)
+			}
+			names[ld] = slices.DeleteFunc(names[ld], func(other string) bool { return other == name })
+		}
+	}
+	return nil
+}
+
+// mayBeAhead reports whether the log of tp in a has a later last epoch or end offset than that in b, or is unreadable.
+func (d *Dirs) mayBeAhead(tp kafka.TopicPartition, a, b *logDir) bool {
+	x, errA := NewTailReader(d.o.FS, a.path).Read(filepath.Join(a.path, tp.String()), tp)
+	y, errB := NewTailReader(d.o.FS, b.path).Read(filepath.Join(b.path, tp.String()), tp)
+	// Neither field decides alone: an epoch may be unknown, or have only uncommitted records.
+	return errA != nil || errB != nil || x.LastEpoch > y.LastEpoch || x.EndOffset > y.EndOffset
+}

@@ -1,0 +1,176 @@
+package log
+
+import (
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+)
+
+// A partition directory that was removed or emptied looks like that of a replica that is yet to be created. An empty
+// log would take its place and assign its offsets again. The offset checkpoints show that the replica had records, but
+// they name a partition only by its topic's name, and they keep the entries of a deleted replica until their next write.
+// TopicIDCheckpoint therefore records which topic each entry belongs to, and the metadata tells whether the replica is
+// still meant to be in this log directory.
+
+// TopicIDCheckpoint names the file that identifies the topic of each current log in a log directory. It has the format
+// of the offset checkpoints, with a hash of the topic ID in place of the offset. Apache Kafka ignores it.
+const TopicIDCheckpoint = "topic-id-checkpoint"
+
+// hashTopicID returns the value that stands for a topic ID in TopicIDCheckpoint. Like an offset, it is not negative.
+func hashTopicID(id [16]byte) int64 {
+	hash := fnv.New64a()
+	hash.Write(id[:])
+	return int64(hash.Sum64() >> 1)
+}
+
+// writeTopicIDs writes TopicIDCheckpoint if ld has received a log since the last write. The caller holds writeMu.
+func (d *Dirs) writeTopicIDs(ld *logDir) error {
+	if !ld.topicIDsStale.Swap(false) {
+		return nil
+	}
+	err := d.saveCheckpoint(ld, TopicIDCheckpoint, &ld.topicIDs, func(l *Log) (int64, bool) {
+		// A future log is left out. It is deleted when its move is cancelled, and no records are lost by that.
+		current, _ := d.Log(l.o.Topic, l.o.Partition)
+		return hashTopicID(l.o.TopicID), l == current
+	})
+	if err != nil {
+		ld.topicIDsStale.Store(true)
+	}
+	return err
+}
+
+// checkpointedReplica is what the checkpoints of a log directory say about a replica that this broker still has
+// according to the metadata.
+type checkpointedReplica struct {
+	topicID [16]byte
+	verdict Verdict
+	// end is the offset up to which the log had flushed or committed records.
+	end int64
+}
+
+// findCheckpointed returns false if the checkpoints of ld have no entry for tp, or only that of a replica that was
+// deleted, or that belonged to an earlier topic with the same name.
+func (ld *logDir) findCheckpointed(
+	tp kafka.TopicPartition, judge func(kafka.TopicPartition, [16]byte) Verdict,
+) (checkpointedReplica, bool) {
+	ld.mu.Lock()
+	hash, listed := ld.topicIDs[tp]
+	end := max(ld.recoveryPoints[tp], ld.highWatermarks[tp])
+	ld.mu.Unlock()
+	if !listed {
+		return checkpointedReplica{}, false
+	}
+	topicID := judge(tp, [16]byte{}).TopicID
+	if topicID == ([16]byte{}) || hashTopicID(topicID) != hash {
+		return checkpointedReplica{}, false
+	}
+	return checkpointedReplica{topicID: topicID, verdict: judge(tp, topicID), end: end}, true
+}
+
+// mustHaveRecordsIn reports whether the replica's records are lost if ld does not have them.
+func (r checkpointedReplica) mustHaveRecordsIn(ld *logDir) bool {
+	// A replica that is not required may have been reassigned away and back, and one that is assigned to another log
+	// directory may have moved there. In both cases a crash can leave its entries behind.
+	return r.end > 0 && r.verdict.Required && r.verdict.Assigned != "" && filepath.Clean(r.verdict.Assigned) == ld.path
+}
+
+// addMissingDirs adds to names, which lists the subdirectories of each log directory, the partition directories that
+// must have records but do not exist. loadDir then handles them like emptied ones.
+func (d *Dirs) addMissingDirs(names map[*logDir][]string, judge func(kafka.TopicPartition, [16]byte) Verdict) {
+	exists := map[string]bool{}
+	for _, all := range names {
+		for _, name := range all {
+			exists[name] = true
+		}
+	}
+	for ld := range names {
+		ld.mu.Lock()
+		listed := slices.SortedFunc(maps.Keys(ld.topicIDs), kafka.TopicPartition.Compare)
+		ld.mu.Unlock()
+		for _, tp := range listed {
+			if exists[tp.String()] {
+				continue
+			}
+			if replica, ok := ld.findCheckpointed(tp, judge); ok && replica.mustHaveRecordsIn(ld) {
+				names[ld] = append(names[ld], tp.String())
+			}
+		}
+	}
+}
+
+// identify returns the topic ID of the partition directory of tp. If the directory has lost its topic ID together with
+// its records, identify first restores the ID. A *StorageError is a failure of the disk, and any other error says why
+// the ID is unknown.
+func (d *Dirs) identify(
+	ld *logDir, tp kafka.TopicPartition, judge func(kafka.TopicPartition, [16]byte) Verdict,
+) (id [16]byte, err error) {
+	dir := filepath.Join(ld.path, tp.String())
+	id, err = ReadPartitionMetadata(d.o.FS, dir)
+	if diskFailed(err) {
+		return id, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: err, Offline: true}
+	}
+	ld.mu.Lock()
+	agreesWithCheckpoint := err == nil && ld.topicIDs[tp] == hashTopicID(id)
+	ld.mu.Unlock()
+	if agreesWithCheckpoint {
+		return id, nil
+	}
+	replica, ok := ld.findCheckpointed(tp, judge)
+	if !ok {
+		return id, err
+	}
+	if err == nil {
+		// The file has no checksum. With a damaged ID the directory would be set aside as that of a deleted topic.
+		err = fmt.Errorf("%s: the topic id differs from the one in %s", PartitionMetadataName, TopicIDCheckpoint)
+	}
+	if !replica.mustHaveRecordsIn(ld) {
+		return id, err
+	}
+	_, statErr := d.o.FS.Stat(dir)
+	hasNoRecords := isNotExist(statErr) || checkUnidentified(d.o.FS, dir, replica.topicID, err) == nil
+	if !hasNoRecords {
+		return id, err
+	}
+	return replica.topicID, d.recreateDir(ld, tp, replica)
+}
+
+// recreateDir gives a replica that has lost all its files a directory with only its topic ID. Open then finds a log
+// that ends below its recovery point, and treats it like any other with missing segments.
+func (d *Dirs) recreateDir(ld *logDir, tp kafka.TopicPartition, replica checkpointedReplica) error {
+	dir := filepath.Join(ld.path, tp.String())
+	d.o.Logger.Error("partition directory was removed or emptied", "topic", tp.Topic, "partition", tp.Partition,
+		"dir", dir, "endOffset", replica.end)
+	// No crash removes a topic ID, so the committed records above the recovery point were not lost in one either.
+	point := replica.end
+	if replica.verdict.OnlyReplica && replica.verdict.Config.Tiered {
+		// The remote tier has the only other copy, and only an open log can continue from it. The high watermark stays
+		// in its checkpoint, and shows afterwards whether records were not uploaded; see Log.ReportLostRecords.
+		point = 0
+	}
+	ld.writeMu.Lock()
+	ld.mu.Lock()
+	points := maps.Clone(ld.recoveryPoints)
+	ld.mu.Unlock()
+	points[tp] = point
+	err := d.writeCheckpoint(ld, RecoveryPointCheckpoint, &ld.recoveryPoints, points)
+	ld.writeMu.Unlock()
+	if err != nil {
+		return err
+	}
+	err = d.o.FS.MkdirAll(dir, 0o755)
+	if err == nil {
+		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, PartitionMetadataName), formatPartitionMetadata(replica.topicID))
+	}
+	if err == nil {
+		err = d.o.FS.SyncDir(ld.path)
+	}
+	if err != nil {
+		return &StorageError{Dir: ld.path, Op: "recreate " + tp.String(), Err: err, Offline: true}
+	}
+	return nil
+}

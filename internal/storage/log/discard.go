@@ -1,0 +1,285 @@
+package log
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/base/vfs"
+)
+
+// Committed records that leave a log for any reason other than retention, compaction, DeleteRecords or a completed
+// move are discarded rather than deleted: their segment files stay on the disk for a grace period, in case the decision
+// was wrong. They are kept in a directory with the suffix -delete, which has a note that describes them. Apache Kafka
+// and earlier releases do not know the note, and remove the directory like any other with that suffix.
+
+// discardedNote names the file that holds a Discarded as JSON.
+const discardedNote = "discarded"
+
+// Grace decides how long discarded records are kept, on disks and in the remote tier. The zero value keeps none.
+type Grace struct {
+	// Ms is log.discarded.retention.ms.
+	Ms int64
+	// PurgeBefore is log.discarded.purge.before.ms. What was discarded before this time (Unix ms) is not kept.
+	PurgeBefore int64
+}
+
+// End returns when records that were discarded at the given time may be deleted. Both times are in Unix ms.
+func (g Grace) End(discardedAt int64) int64 {
+	if discardedAt < g.PurgeBefore {
+		return 0
+	}
+	return saturate.Add(discardedAt, g.Ms)
+}
+
+// Disposal says what happens to the files of records that leave a log.
+type Disposal bool
+
+// The disposals.
+const (
+	Delete  Disposal = false // nobody needs the records, or another copy of them was verified
+	Discard Disposal = true  // they may be the only copy, and are kept for the grace period
+)
+
+// Discarded describes the records [From, To) of one replica that are kept for the grace period.
+type Discarded struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	From      int64  `json:"from"`
+	To        int64  `json:"to"`
+	Bytes     int64  `json:"bytes"`
+	// Time is when they were discarded, in Unix ms.
+	Time  int64  `json:"time"`
+	Cause string `json:"cause"`
+	// Requested is set if a user asked for their removal, by deleting the topic.
+	Requested bool `json:"requested,omitempty"`
+	// Lost is set if the records were gone before they could be kept. Dir then has only this note.
+	Lost bool `json:"lost,omitempty"`
+	// Dir has the segment files.
+	Dir string `json:"-"`
+}
+
+// discardSink is where the logs of one log directory register the records that they discard.
+type discardSink struct {
+	// keeps reports whether discarded records are kept at present.
+	keeps func() bool
+	add   func(Discarded)
+}
+
+// keepsDiscarded reports whether the log has a grace period and the disk space for it.
+func (l *Log) keepsDiscarded() bool { return l.o.discards != nil && l.o.discards.keeps() }
+
+// discarding is a directory that receives the records that a truncation removes. A nil *discarding keeps nothing.
+type discarding struct {
+	l    *Log
+	note Discarded
+}
+
+// startDiscarding durably creates a directory for the records [from, to). It returns nil if they are not to be kept or
+// the disk is full, because a replica must be able to truncate without free space. The caller holds mu.
+func (l *Log) startDiscarding(from, to, bytes int64, cause string) (*discarding, error) {
+	if bytes <= 0 {
+		return nil, nil
+	}
+	return l.saveNote(Discarded{From: from, To: to, Bytes: bytes, Cause: cause})
+}
+
+// ReportLostRecords records that the committed offsets from the log end offset up to highWatermark are lost, if there
+// are any. Call it when the log is about to assign those offsets again. It emits EventRecovered, and Dirs.Discarded
+// lists the loss for the grace period. An I/O error other than a full disk takes the directory offline.
+func (l *Log) ReportLostRecords(highWatermark int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil || highWatermark <= l.leo {
+		return err
+	}
+	const cause = "the only replica had lost them when it started"
+	l.event(Event{
+		Kind: EventRecovered, From: highWatermark, To: l.leo, Committed: true,
+		Cause: fmt.Sprintf("the committed records at offsets %d to %d are gone: %s", l.leo, highWatermark-1, cause),
+	})
+	if _, err := l.saveNote(Discarded{From: l.leo, To: highWatermark, Cause: cause, Lost: true}); err != nil {
+		return l.offline("record lost offsets", err)
+	}
+	return nil
+}
+
+// saveNote adds the partition, the time and a new directory to note, and durably writes it there. It returns nil if
+// there is no grace period or no disk space. The caller holds mu.
+func (l *Log) saveNote(note Discarded) (*discarding, error) {
+	if !l.keepsDiscarded() {
+		return nil, nil
+	}
+	note.Topic, note.Partition, note.Time = l.o.Topic, l.o.Partition, l.now().UnixMilli()
+	note.Dir = filepath.Join(l.logDir, suffixedName(l.tp(), deleteSuffix))
+	err := l.o.FS.MkdirAll(note.Dir, 0o755)
+	if err == nil {
+		err = vfs.WriteFileAtomic(l.o.FS, filepath.Join(note.Dir, discardedNote), note.encode())
+	}
+	if err == nil {
+		err = l.o.FS.SyncDir(l.logDir)
+	}
+	if err != nil {
+		_ = l.o.FS.RemoveAll(note.Dir) // otherwise the next start removes it
+		return nil, l.notKeptIfFull(err, note)
+	}
+	l.o.discards.add(note)
+	return &discarding{l, note}, nil
+}
+
+// notKeptIfFull returns err, unless it only means that the disk has no space for the discarded records.
+func (l *Log) notKeptIfFull(err error, note Discarded) error {
+	if !IsFull(err) {
+		return err
+	}
+	l.o.Logger.Warn("the disk is full, so discarded records are not kept", "topic", note.Topic,
+		"partition", note.Partition, "from", note.From, "to", note.To)
+	return nil
+}
+
+// copyTail keeps the bytes [pos, size) of a segment that is about to be truncated at pos.
+func (d *discarding) copyTail(seg *segment, pos, size int64) error {
+	if d == nil || pos == size {
+		return nil
+	}
+	path := filepath.Join(d.note.Dir, logName(d.note.From))
+	if err := copyFile(d.l.o.FS, io.NewSectionReader(seg.file, pos, size-pos), size-pos, path); err != nil {
+		_ = d.l.o.FS.Remove(path) // free the space, which the truncation may need
+		return d.l.notKeptIfFull(err, d.note)
+	}
+	return d.l.o.FS.SyncDir(d.note.Dir)
+}
+
+// take moves the .log file of a segment out of the log's directory. On a full disk it leaves the file in place.
+func (d *discarding) take(seg *segment) error {
+	if d == nil {
+		return nil
+	}
+	l, name := d.l, logName(seg.base)
+	// The removal of its indexes must be durable first, because no renamed .log file will be left to explain them.
+	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+		return err
+	}
+	if err := l.o.FS.Rename(l.path(name), filepath.Join(d.note.Dir, name)); err != nil {
+		return l.notKeptIfFull(err, d.note)
+	}
+	return l.o.FS.SyncDir(d.note.Dir)
+}
+
+// explain adds the place of the discarded records to the cause of an event.
+func (d *discarding) explain(cause string) string {
+	if d == nil {
+		return cause
+	}
+	return cause + "; the records are kept in " + d.note.Dir
+}
+
+func (d Discarded) encode() []byte {
+	data, _ := json.Marshal(d) // cannot fail
+	return append(data, '\n')
+}
+
+// noteDeletion marks the directory of a deleted topic's replica as discarded, before it is renamed to dir. ok is false
+// if there is nothing to keep.
+func (l *Log) noteDeletion(dir string) (note Discarded, ok bool) {
+	v := l.View()
+	defer v.Release()
+	if v.Size == 0 || !l.keepsDiscarded() {
+		return note, false
+	}
+	note = Discarded{
+		Topic: l.o.Topic, Partition: l.o.Partition, From: v.LocalLogStartOffset, To: v.EndOffset, Bytes: v.Size,
+		Time: l.now().UnixMilli(), Cause: "the topic was deleted", Requested: true, Dir: dir,
+	}
+	// The note is not synced, which would double the time to delete a large topic. If a power loss damages it,
+	// readDiscarded still keeps the records. A failure must not prevent the deletion, which may be meant to free space.
+	return note, vfs.ReplaceFile(l.o.FS, filepath.Join(v.dir, discardedNote), note.encode()) == nil
+}
+
+// readDiscarded returns the note of a directory with the suffix -delete. ok is false if it has none.
+func readDiscarded(fsys vfs.FS, dir string) (note Discarded, ok bool) {
+	path := filepath.Join(dir, discardedNote)
+	info, err := fsys.Stat(path)
+	if err != nil {
+		return note, false
+	}
+	data, err := vfs.ReadFile(fsys, path)
+	if err != nil || json.Unmarshal(data, &note) != nil {
+		tp, _, _ := parseDirName(filepath.Base(dir))
+		note = Discarded{
+			Topic: tp.Topic, Partition: tp.Partition, Time: info.ModTime().UnixMilli(),
+			Cause: "unknown, because the file " + discardedNote + " is damaged",
+		}
+	}
+	note.Dir = dir
+	return note, true
+}
+
+// SetGrace sets the grace period, also for the records that were discarded earlier. Call it before Load.
+func (d *Dirs) SetGrace(g Grace) { d.grace.Store(&g) }
+
+// Grace returns the argument of the last SetGrace.
+func (d *Dirs) Grace() Grace {
+	if g := d.grace.Load(); g != nil {
+		return *g
+	}
+	return Grace{}
+}
+
+func (d *Dirs) discardSink(ld *logDir) *discardSink {
+	return &discardSink{
+		keeps: func() bool { return d.Grace().Ms > 0 && !ld.lowSpace.Load() },
+		add:   ld.addDiscarded,
+	}
+}
+
+func (ld *logDir) addDiscarded(note Discarded) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	ld.discarded = append(ld.discarded, note)
+}
+
+// Discarded returns the records that the online directories keep for the grace period, newest first.
+func (d *Dirs) Discarded() (all []Discarded) {
+	for _, ld := range d.dirs {
+		ld.mu.Lock()
+		if ld.offline == nil {
+			all = append(all, ld.discarded...)
+		}
+		ld.mu.Unlock()
+	}
+	slices.SortStableFunc(all, func(a, b Discarded) int { return cmp.Compare(b.Time, a.Time) })
+	return all
+}
+
+// purgeDiscarded deletes the discarded records whose grace period has ended, and all of them if the disk is short of
+// space: producers would otherwise be throttled for the sake of records that probably nobody needs.
+func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time) {
+	grace, short := d.Grace(), ld.lowSpace.Load()
+	var due []Discarded
+	ld.mu.Lock()
+	if ld.offline == nil {
+		ld.discarded = slices.DeleteFunc(ld.discarded, func(note Discarded) bool {
+			if !short && now.UnixMilli() < grace.End(note.Time) {
+				return false
+			}
+			due = append(due, note)
+			return true
+		})
+	}
+	ld.mu.Unlock()
+	for _, note := range due {
+		if now.UnixMilli() < grace.End(note.Time) {
+			d.o.Logger.Warn("deleting discarded records early, because the disk is nearly full", "topic", note.Topic,
+				"partition", note.Partition, "from", note.From, "to", note.To, "dir", note.Dir)
+		}
+		if err := d.o.FS.RemoveAll(note.Dir); err != nil {
+			d.o.Logger.Warn("failed to delete directory; will retry after restart", "dir", note.Dir, "cause", err)
+		}
+	}
+}

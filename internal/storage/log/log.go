@@ -1,0 +1,482 @@
+// Package log stores partitions in Kafka's on-disk format: segments, indexes, producer state and leader epochs, with
+// crash recovery, retention and compaction.
+//
+// Start with [Log.AppendAsLeader], [View.Read] and [Open]. [Dirs] manages all logs of a broker.
+//
+// # Invariants
+//
+//   - Writers serialize on Log.mu and publish an immutable [View]. The bytes visible through a view never change, even
+//     after truncation or deletion.
+//   - Data between the log start offset and the recovery point is durable.
+//   - A leader epoch is checkpointed before its first batch is written. Power loss may bring back an earlier checkpoint
+//     only if that is a prefix of the new one and the recovery point is not past the batch, so that the scan adds the rest.
+//   - No crash leaves a log that ends below its checkpointed recovery point: a truncation lowers that first. The other
+//     checkpoints that it lowers are durable before the next append.
+//   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
+//   - A damaged segment is replaced only by a complete, verified and durable one; see [Log.Repair].
+//   - A segment ends where the next one begins, unless the cleaner wrote it. Any other gap is damage; see missing.go.
+//   - Committed records that a truncation removes are kept for a grace period; see discard.go.
+//   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
+//
+// # Lock order
+//
+// Locks are acquired from left to right, and never two Log.mu at once:
+//
+//	Cleaner.mu -> Log.mu -> logDir.writeMu -> Dirs.mu or logDir.mu
+//	Log.rewriting -> Log.mu -> Handles.mu
+//	Dirs.growth -> Dirs.mu
+//	Dirs.choosing -> logDir.mu
+//
+// Dirs.mu, logDir.mu and Handles.mu are leaf locks. Checkpoint writers read logs through atomics only, so they can run
+// under a Log.mu. Readers acquire Log.mu only to report an I/O error.
+//
+// # Callbacks
+//
+//   - Options.OnEvent, OnOffline, SavePositions, Background and Flush, and DirsOptions.OnEvent, run with Log.mu held
+//     (or inside Open, before the log is shared). They must not call methods that lock the log.
+//   - DirsOptions.Background runs with Log.mu and possibly Dirs.mu held. It must only queue its task.
+//   - Options.OnFlushed and Scanned, DirsOptions.OnOffline, and the functions passed to Dirs.Load and Dirs.Promote run
+//     with none of this package's locks held.
+package log
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/quota"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/diskspace"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/producer"
+)
+
+// Options configures Open. FS and Dir are required.
+type Options struct {
+	FS        vfs.FS
+	Dir       string // <log dir>/<topic>-<partition>; created if missing
+	Topic     string
+	Partition int32
+	// TopicID, if not zero, is written to partition.metadata or checked against it.
+	TopicID [16]byte
+	Config  Config
+
+	// RecoveryPoint, LogStart and HighWatermark are the checkpointed offsets, or -1 if unknown. A recovery point of 0
+	// means that the log was never flushed.
+	RecoveryPoint, LogStart, HighWatermark int64
+	// CleanedTo is the cleaner checkpoint, the first dirty offset. It has no effect at or below the log start offset.
+	CleanedTo int64
+	// identified is set if TopicID was read from partition.metadata.
+	identified bool
+	// Clean is set after a clean shutdown, and skips recovery.
+	Clean bool
+	// LastCopy is set unless another replica is known to lead. Open then fails with *DamagedFlushedError rather
+	// than return a log that ends below RecoveryPoint.
+	LastCopy bool
+
+	Now    func() time.Time // nil: time.Now
+	Logger *slog.Logger     // nil: slog.Default()
+	// OnEvent is called synchronously for each event, possibly with Log.mu held.
+	OnEvent func(Event)
+	// OnOffline is called once, with Log.mu held, when an I/O error requires taking the directory offline.
+	OnOffline func(*StorageError)
+	// SavePositions durably writes the directory's checkpoints. It is called with Log.mu held: before a
+	// truncation below the recovery point, and before the next append once the log is truncated below another checkpoint
+	// or its start offset advances.
+	SavePositions func() error
+	// Producers counts producers across logs, for producer.id.max.count. nil disables the limit.
+	Producers *ProducerTotal
+	// Handles is the shared file cache. If nil, all segment files stay open.
+	Handles *Handles
+	// space throttles or rejects writes when disk space is low. nil admits all writes.
+	space *diskspace.Monitor
+	// discards receives the committed records that the log discards. If it is nil, they are deleted.
+	discards *discardSink
+	// Background queues the flush of sealed segments after a roll. If nil, they are synced by the next Flush.
+	Background func(func())
+	// OnFlushed is called, with no locks held, after a deferred flush advances View.AckEnd or fails.
+	OnFlushed func(error)
+	// Scanned is called with the number of bytes recovered since the last call. Different logs may call it
+	// concurrently.
+	Scanned func(bytes int64)
+	// Flush schedules a deferred flush; nil starts a goroutine. FlushSlots is a semaphore that limits such flushes
+	// across logs.
+	Flush      func(func())
+	FlushSlots chan struct{}
+}
+
+// Log is the log of one partition. It is safe for concurrent use; writes are serialized.
+type Log struct {
+	o      Options
+	logDir string // the log directory that holds o.Dir
+	config atomic.Pointer[Config]
+	cur    atomic.Pointer[View]
+
+	recoveryPoint   atomic.Int64 // lower offsets are flushed; written under mu
+	cleanedTo       atomic.Int64 // the cleaner's checkpoint, -1 none
+	cleaningPaused  atomic.Bool
+	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
+	retiring        atomic.Bool                  // segment deletion is not yet durable; keep checkpointing logStart
+
+	broken atomic.Pointer[error] // copy of failed for lock-free readers
+
+	suspected   atomic.Bool // a segment may be suspected
+	everDamaged atomic.Bool // a segment may be damaged
+	repaired    atomic.Bool // a segment was repaired since the cleaner last examined the log
+	rewriting   sync.Mutex  // held by compaction and Repair, which both write .cleaned files
+
+	mu     sync.Mutex
+	failed error // set once, by fail; no more writes
+	closed bool
+
+	list       *segmentList
+	active     segmentState // state of the active segment
+	sealedSize int64        // total bytes of the sealed segments
+	activeMeta activeMeta
+
+	producersEvicted time.Time // time of the last evictIdleProducers scan
+	rollbackLines    quota.LogLimiter
+
+	logStart, leo, hw int64
+	remote            bool  // the directory has remoteMarker, or remotePresumed is set
+	remotePresumed    bool  // see View.PresumesRemote
+	epochsUnverified  bool  // see View.EpochsVerified
+	hwPeak            int64 // upper bound on the checkpointed high watermark
+	epochs            epoch.Cache
+	epochsStale       bool         // epochs differs from the checkpoint file
+	epochsSaved       *epoch.Cache // content of the checkpoint file; nil if unknown
+	removal           Removal
+	removalSaved      bool // the file removalName holds removal
+	producers         producer.Table
+	guards            map[int64]*guard // pending transaction verifications, by producer ID
+	producerCount     atomic.Int32     // size of producers, for lock-free readers
+	oldestTxn         atomic.Int64     // cached result of OldestTxn; 0 if none
+	snapshotAt        int64            // offset of the newest producer snapshot, -1: none
+	positionsUnsaved  bool             // the checkpoints must be written before the next append
+	pointUnsaved      bool             // the checkpointed recovery point may be above recoveryPoint
+	loadStart         int64            // the log start while the log is being loaded
+	foundUnsynced     bool             // the previous process may not have synced its last truncation
+	epochsUnsynced    bool             // the next flush must sync the first epoch checkpoint
+	// dirChanges counts directory entry changes, and dirSynced those known to be durable. Unlike a dirty flag, counters
+	// stay correct when a flush runs outside mu.
+	dirChanges, dirSynced int
+	lastFlush             time.Time
+	heldFrom              int64 // first offset awaiting a deferred flush, or -1
+	flushing              bool  // a deferred flush is running
+	onFlushed             func(error)
+	truncations           int // lets flushes and the cleaner detect a concurrent truncation
+	pendingDeletes        []pendingDelete
+	blockedSegment        int64 // segment base of the last EventHeldByFuture
+	batches               []batchInfo
+	syncQueued            bool
+
+	names     []string    // directory listing cached during Open; nil when stale
+	wasFuture bool        // Open found futureMarker in the directory
+	loaded    loadedState // durable state after a clean load
+	// sizeMarked and sizeBefore are the last two samples of Dirs.markSizes, guarded by Dirs.growth.
+	sizeMarked, sizeBefore int64
+}
+
+// loadedState lets Close detect that a log is unchanged since it was opened.
+type loadedState struct {
+	list          *segmentList // nil if the files are out of date
+	leo, logStart int64
+}
+
+// activeMeta is the writer-only state of the active segment.
+type activeMeta struct {
+	created         time.Time
+	jitterMs        int64
+	firstTimestamp  int64 // maxTimestamp of the first batch, -1 unknown or none
+	sinceIndexEntry int64 // bytes
+	// Number of entries already in each index file; -1 if the file must be rewritten.
+	offsetsWritten, timesWritten, txnsWritten int
+	allocated                                 bool // the file is preallocated
+}
+
+// pendingDelete is a file that was renamed .deleted.
+type pendingDelete struct {
+	path string
+	due  time.Time
+}
+
+func (l *Log) now() time.Time { return l.o.Now() }
+
+// Topic returns the topic name.
+func (l *Log) Topic() string { return l.o.Topic }
+
+// Partition returns the partition index.
+func (l *Log) Partition() int32 { return l.o.Partition }
+
+// Dir returns the partition directory. It changes when the log is renamed.
+func (l *Log) Dir() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.o.Dir
+}
+
+// LogDir returns the parent log directory.
+func (l *Log) LogDir() string { return l.logDir }
+
+// PauseCleaning pauses or resumes compaction of the log.
+func (l *Log) PauseCleaning(pause bool) { l.cleaningPaused.Store(pause) }
+
+// Config returns the current configuration.
+func (l *Log) Config() Config { return *l.config.Load() }
+
+// SetConfig applies c from the next append, roll or retention pass.
+func (l *Log) SetConfig(c Config) {
+	c = c.complete()
+	same := lastConfig.Load()
+	if same == nil || *same != c {
+		same = &c
+		lastConfig.Store(same)
+	}
+	l.config.Store(same)
+}
+
+// lastConfig interns the most recent Config, so that logs with equal settings share one allocation.
+var lastConfig atomic.Pointer[Config]
+
+// View returns a snapshot of the log that survives truncation, deletion and Close. The caller must Release it.
+func (l *Log) View() *View {
+	for {
+		if v := l.cur.Load(); v.acquire() {
+			return v
+		}
+	}
+}
+
+// publish exposes the writer's state to readers as a new View. The caller holds mu.
+func (l *Log) publish() {
+	v := &View{
+		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
+		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
+		active: l.active, remote: l.remote, presumed: l.remotePresumed, unverified: l.epochsUnverified,
+		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base, Removal: l.removal,
+		removalSaved: l.removalSaved, truncations: l.truncations,
+	}
+	if l.heldFrom >= 0 {
+		v.AckEnd = min(l.heldFrom, l.leo)
+	}
+	l.countProducers(len(l.producers.ByID))
+	v.refs.Store(1)
+	l.list.refs.Add(1)
+	if old := l.cur.Swap(v); old != nil {
+		old.Release()
+	}
+}
+
+func (l *Log) lastStableOffset() int64 {
+	if first, ok := l.producers.FirstUnstable(); ok {
+		return min(max(first, l.logStart), l.hw)
+	}
+	return l.hw
+}
+
+// SetHighWatermark sets the high watermark, clamped to the log start and end offsets. It may decrease, as on a
+// truncated follower.
+func (l *Log) SetHighWatermark(hw int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hw = min(max(hw, l.logStart), l.leo)
+	if hw == l.hw || l.closed {
+		return
+	}
+	l.setHighWatermark(hw)
+	l.publish()
+}
+
+func (l *Log) setHighWatermark(hw int64) {
+	l.hw, l.hwPeak = hw, max(l.hwPeak, hw)
+	l.producers.Replicated(hw)
+}
+
+// LoadedHighWatermark returns the checkpointed high watermark with which the log was opened, or -1. It exceeds the
+// recovered log end offset if a crash lost committed records.
+func (l *Log) LoadedHighWatermark() int64 { return l.o.HighWatermark }
+
+// BecomeLeader starts leader epoch e at the log end offset and returns the epoch's start offset. The checkpoint is
+// synced lazily, before the epoch's first batch, so that a mass failover does not cost one sync per partition.
+func (l *Log) BecomeLeader(e int32) (startOffset int64, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return 0, err
+	}
+	if last, ok := l.epochs.Latest(); ok && last.Epoch > e {
+		return 0, &UnexpectedEpochError{Latest: last.Epoch, Got: e, Offset: l.leo}
+	}
+	next, changed, err := l.epochs.Assign(e, l.leo)
+	if err != nil {
+		return 0, err
+	}
+	if changed {
+		l.epochs, l.epochsStale = next, true
+		l.publish()
+	}
+	last, _ := l.epochs.Latest()
+	return last.StartOffset, nil
+}
+
+// SyncEpochs syncs the leader epoch checkpoint ahead of the next append. It returns the same storage errors as an
+// append.
+func (l *Log) SyncEpochs() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	return l.assignEpochs(nil)
+}
+
+// usable returns an error if the log has failed or is closed. The caller holds mu.
+func (l *Log) usable() error {
+	if l.failed != nil {
+		return l.failed
+	}
+	if l.closed {
+		return ErrClosed
+	}
+	return nil
+}
+
+// Err returns the *StorageError or *CorruptError that failed the log, or nil.
+func (l *Log) Err() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.failed
+}
+
+// MarkOffline fails the log because its directory went offline.
+func (l *Log) MarkOffline(cause error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.failed == nil {
+		l.fail(&StorageError{Dir: l.logDir, Op: "use", Err: cause, Offline: true})
+	}
+}
+
+// fail makes all further reads and writes return err. The caller holds mu.
+func (l *Log) fail(err error) {
+	l.failed = err
+	l.broken.Store(&err)
+}
+
+// offline fails the log after an I/O error and calls OnOffline. The caller holds mu.
+func (l *Log) offline(op string, err error) error {
+	se := &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err, Offline: true}
+	if l.failed == nil {
+		l.fail(se)
+		l.event(Event{Kind: EventOffline, From: l.leo, To: l.leo, Cause: se.Error()})
+		if l.o.OnOffline != nil {
+			l.o.OnOffline(se)
+		}
+	}
+	return se
+}
+
+// corrupt fails this log but not its directory. The caller holds mu.
+func (l *Log) corrupt(offset int64, err error) error {
+	ce := &CorruptError{Dir: l.o.Dir, Segment: logName(l.list.last().base), Offset: offset, Err: err}
+	l.lose(ce)
+	return ce
+}
+
+// lose fails this log because a write cannot proceed. Only the first call emits an event. The caller holds mu.
+func (l *Log) lose(damage *CorruptError) {
+	if l.failed == nil && !l.closed {
+		l.fail(damage)
+		l.event(Event{Kind: EventLost, From: l.leo, To: l.leo, Cause: damage.Error()})
+	}
+}
+
+// retriableError returns the error of an operation that failed and was rolled back.
+func (l *Log) retriableError(op string, err error) error {
+	return &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err}
+}
+
+func (l *Log) event(e Event) {
+	e.Topic, e.Partition, e.LeaderEpoch = l.o.Topic, l.o.Partition, -1
+	if last, ok := l.epochs.Latest(); ok {
+		e.LeaderEpoch = last.Epoch
+	}
+	l.report(e)
+	if l.o.OnEvent != nil {
+		l.o.OnEvent(e)
+	}
+}
+
+// RecoveryPoint returns the offset below which the log is durable.
+func (l *Log) RecoveryPoint() int64 { return l.recoveryPoint.Load() }
+
+// Size returns the log's size in bytes, excluding indexes.
+func (l *Log) Size() int64 {
+	v := l.View()
+	defer v.Release()
+	return v.Size
+}
+
+// SegmentCount returns the number of segments.
+func (l *Log) SegmentCount() int {
+	v := l.View()
+	defer v.Release()
+	return len(v.list.segs)
+}
+
+// persistEpochs writes the leader epoch checkpoint if it is stale. The caller holds mu.
+func (l *Log) persistEpochs() error {
+	if !l.epochsStale {
+		return nil
+	}
+	return l.writeEpochs(epoch.Write)
+}
+
+// persistNewEpochs is persistEpochs before an append. If epochs were only added, it leaves the directory sync to the
+// next flush, which halves the syncs of a failover. The first checkpoint of a log is not synced at all, because recovery
+// rebuilds one that is missing or incomplete. It cannot do either for the epochs of remote segments.
+func (l *Log) persistNewEpochs() error {
+	if !l.epochsStale || l.epochsSaved == nil || !l.epochs.Extends(*l.epochsSaved, l.recoveryPoint.Load()) ||
+		l.remote || l.config.Load().Tiered {
+		return l.persistEpochs()
+	}
+	l.dirChanges++
+	if l.leo == 0 && l.epochsSaved.Len() == 0 && l.epochs.Len() == 1 {
+		l.epochsUnsynced = true
+		return l.writeEpochs(epoch.Create)
+	}
+	return l.writeEpochs(epoch.Replace)
+}
+
+func (l *Log) writeEpochs(write func(vfs.FS, string, epoch.Cache) error) error {
+	l.epochsSaved = nil
+	if err := write(l.o.FS, l.path(epoch.CheckpointName), l.epochs); err != nil {
+		return err
+	}
+	l.epochsStale, l.epochsSaved = false, new(l.epochs)
+	return nil
+}
+
+func (l *Log) path(name string) string { return filepath.Join(l.o.Dir, name) }
+
+func (l *Log) drawJitter() int64 {
+	c := l.config.Load()
+	limit := min(c.SegmentJitterMs, c.segmentMs())
+	if limit <= 0 {
+		return 0
+	}
+	return rand.Int64N(limit)
+}
+
+func logName(base int64) string      { return fmt.Sprintf("%020d.log", base) }
+func indexName(base int64) string    { return fmt.Sprintf("%020d.index", base) }
+func timeName(base int64) string     { return fmt.Sprintf("%020d.timeindex", base) }
+func txnName(base int64) string      { return fmt.Sprintf("%020d.txnindex", base) }
+func snapshotName(base int64) string { return fmt.Sprintf("%020d.snapshot", base) }
+
+var errPanic = errors.New("panic during append")

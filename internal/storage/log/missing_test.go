@@ -1,0 +1,181 @@
+package log
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/index"
+)
+
+// fourSegments returns a log of four batches in a segment each. Offsets 0 and 1 are a transaction that offset 2 aborts.
+func fourSegments(t *testing.T) *tester {
+	x := newTester(t, Config{SegmentBytes: 100}).open()
+	for _, b := range []record.Batch{idempotent(1, 0, 0, 1, true), idempotent(1, 0, 1, 1, true), nil, batch(1, 10, ts0)} {
+		if b == nil {
+			x.end(marker(1, 0, false, 0))
+		} else if _, err := x.try(b, 0, AppendOptions{TxnVerified: true, Origin: OriginCoordinator}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	x.log.SetHighWatermark(4)
+	return x
+}
+
+func peerOf(l *Log) Peer {
+	return Peer{Name: "peer", Read: func(offset int64) ([]byte, Removal, error) {
+		v := l.View()
+		defer v.Release()
+		d, err := v.Read(offset, v.HighWatermark, 1<<20, true)
+		if err != nil {
+			return nil, Removal{}, err
+		}
+		batches, err := d.ReadAll(nil)
+		return batches, Removal{}, err
+	}}
+}
+
+func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testing.T) {
+	t.Parallel()
+	removeAll := func(x *tester, base int64) {
+		for _, name := range cleanedFiles(base) {
+			if x.exists(name) {
+				x.remove(name)
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		cleanup Cleanup
+		base    int64
+		damage  func(*tester, int64)
+	}{
+		"file removed":               {CleanupDelete, 2, func(x *tester, base int64) { x.remove(logName(base)) }},
+		"file emptied":               {CleanupDelete, 2, func(x *tester, base int64) { x.put(logName(base), nil) }},
+		"removed with its indexes":   {CleanupDelete, 2, removeAll},
+		"first one with its indexes": {CleanupDelete, 0, removeAll},
+		"first one, after a crash":   {CleanupDelete, 0, removeAll},
+		"without a recovery point":   {CleanupDelete, 2, removeAll},
+		"compacted log":              {CleanupCompact, 1, func(x *tester, base int64) { x.remove(logName(base)) }},
+		"just after its compaction": {CleanupCompact, 1, func(x *tester, base int64) {
+			for _, name := range []string{indexName(base), timeName(base), logName(base)} {
+				x.put(name+deletedSuffix, nil)
+			}
+			x.remove(logName(base))
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			intact, x := fourSegments(t), fourSegments(t).close()
+			x.cfg.Cleanup = c.cleanup
+			c.damage(x, c.base)
+			reopen := func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 }
+			if strings.Contains(name, "crash") {
+				x.open(recoverFrom(0)).close()
+			}
+			if strings.Contains(name, "recovery point") {
+				reopen = func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = false, 0, -1, 4 }
+			}
+			x.open(reopen).close().open(reopen) // the evidence must outlast a restart
+			v := x.log.View()
+			_, err := v.Read(c.base, 4, 1000, true)
+			v.Release()
+			damaged := x.log.Damaged()
+			if _, corrupt := errors.AsType[*CorruptError](err); !corrupt || len(damaged) != 1 || damaged[0].From != c.base {
+				t.Fatalf("the read returned %v and the damage is %+v, want offset %d to be damaged", err, damaged, c.base)
+			}
+			if err := x.log.Repair(damaged[0].Base, []Peer{peerOf(intact.log)}); err != nil {
+				t.Fatal(err)
+			}
+			if got, want := x.offsets(), intact.offsets(); !slices.Equal(got, want) || !slices.Equal(x.aborted(), intact.aborted()) {
+				t.Errorf("the repaired log has offsets %v and aborted transactions %v, want %v and %v", got, x.aborted(),
+					want, intact.aborted())
+			}
+		})
+	}
+}
+
+func TestDamagedIndexOfAbortedTransactionsIsRebuilt(t *testing.T) {
+	t.Parallel()
+	otherProducer := index.FormatTxnEntries([]index.TxnEntry{{ProducerID: 9, LastOffset: 2, LastStableOffset: 3}})
+	for name, content := range map[string][]byte{"emptied, at the start": nil, "changed, by the scrub": otherProducer} {
+		t.Run(name, func(t *testing.T) {
+			intact, x := fourSegments(t), fourSegments(t).close()
+			x.put(txnName(2), content)
+			x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })
+			if strings.HasSuffix(name, "scrub") {
+				if _, err := x.log.Scrub(2, func(int) error { return nil }); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got, want := x.aborted(), intact.aborted(); !slices.Equal(got, want) {
+				t.Errorf("the aborted transactions are %v, want %v", got, want)
+			}
+		})
+	}
+}
+
+// The snapshots after the missing segment are above the high watermark, where a transactional log does not use them.
+func TestTransactionThatBeganInAMissingSegmentStaysOpen(t *testing.T) {
+	t.Parallel()
+	x := fourSegments(t)
+	for _, b := range []record.Batch{idempotent(2, 0, 0, 1, true), batch(1, 10, ts0)} {
+		if _, err := x.try(b, 0, AppendOptions{TxnVerified: true, Origin: OriginCoordinator}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	x.close().remove(logName(4))
+	x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 6, 4 })
+	x.log.SetHighWatermark(6)
+	v := x.log.View()
+	defer v.Release()
+	if v.LastStableOffset != 4 {
+		t.Errorf("the last stable offset is %d, want 4, where the open transaction began", v.LastStableOffset)
+	}
+}
+
+func TestTruncationKeepsCommittedRecordsForTheGracePeriod(t *testing.T) {
+	t.Parallel()
+	b := newBroker(t, "/data").start()
+	grace := Grace{Ms: time.Hour.Milliseconds()}
+	b.dirs.SetGrace(grace)
+	l, err := b.dirs.Place("").Create(kafka.TopicPartition{Topic: "t"}, topicID, Config{SegmentBytes: 200}, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 8 {
+		if _, err := l.AppendAsLeader(batch(1, 10, ts0), 0, AppendOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	l.SetHighWatermark(7)
+	if err := l.TruncateTo(7, "uncommitted"); err != nil || len(b.dirs.Discarded()) > 0 {
+		t.Fatalf("a truncation of uncommitted records kept %+v, want nothing: %v", b.dirs.Discarded(), err)
+	}
+	if err := l.TruncateTo(3, "unclean election"); err != nil {
+		t.Fatal(err)
+	}
+	b.stop().start()
+	b.dirs.SetGrace(grace)
+	b.dirs.Housekeep(b.now.Add(59 * time.Minute))
+	kept := b.dirs.Discarded()
+	if len(kept) != 1 || !strings.HasSuffix(kept[0].Dir, deleteSuffix) {
+		t.Fatalf("after a restart the directory keeps %+v, want one set of records", kept)
+	}
+	var offsets []int64
+	_, err = ScanPartition(b.fs, kept[0].Dir, func(b record.Batch) error {
+		offsets = append(offsets, b.BaseOffset())
+		return nil
+	})
+	if want := []int64{3, 4, 5, 6}; err != nil || !slices.Equal(offsets, want) {
+		t.Errorf("the kept files have offsets %v, want %v: %v", offsets, want, err)
+	}
+	b.dirs.Housekeep(b.now.Add(time.Hour))
+	if _, err := vfs.ReadFile(b.fs, kept[0].Dir+"/"+discardedNote); !isNotExist(err) || len(b.dirs.Discarded()) > 0 {
+		t.Errorf("after the grace period the records are still there: %v", err)
+	}
+	b.stop()
+}

@@ -1,0 +1,469 @@
+package log
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"path/filepath"
+
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+)
+
+// Data is a byte range of batches in a segment file. It is valid and immutable until its view is released.
+type Data struct {
+	// File is nil if Length is 0.
+	File     vfs.File
+	Position int64
+	Length   int
+	// FirstBatchSize is the size of the first batch in bytes.
+	FirstBatchSize int
+
+	segment int
+}
+
+// ReadAll reads the range into buf, which grows if needed.
+func (d Data) ReadAll(buf []byte) ([]byte, error) {
+	if d.Length == 0 {
+		return buf[:0], nil
+	}
+	b, err := readBatch(d.File, d.Position, d.Length, buf)
+	return b, err
+}
+
+const (
+	// Trimming reads up to trimHeaders batch headers, which pays off only for batches of at least trimBatchSize bytes.
+	trimBatchSize = 64 << 10
+	trimHeaders   = 16
+)
+
+// Trimmed returns d without a partial batch at its end, if its batches are large. A fetcher discards that batch and
+// fetches it again, which can double the bytes sent. If a header cannot be read, Trimmed returns d.
+func (d Data) Trimmed() Data {
+	if d.FirstBatchSize < trimBatchSize || d.Length > trimHeaders*d.FirstBatchSize {
+		return d
+	}
+	r := newHeaderReader(d.File, math.MaxInt64)
+	defer r.close()
+	for whole, i := d.FirstBatchSize, 0; whole < d.Length && i < trimHeaders; i++ {
+		b, err := r.header(d.Position + int64(whole))
+		if err != nil {
+			break
+		}
+		if b.Length() > d.Length-whole {
+			d.Length = whole
+		}
+		whole += b.Length()
+	}
+	return d
+}
+
+// located is a batch found in a segment.
+type located struct {
+	pos          int64
+	size         int
+	base, last   int64
+	maxTimestamp int64
+	epoch        int32
+	control      bool
+}
+
+// readFailed wraps a read error and takes the directory offline, unless the process ran out of file descriptors.
+func (v *View) readFailed(err error) error {
+	se := &StorageError{Dir: filepath.Dir(v.dir), Op: "read", Err: err, Offline: !outOfHandles(err)}
+	v.log.readFailed(se)
+	return se
+}
+
+func (l *Log) readFailed(se *StorageError) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.failed == nil && !l.closed && !outOfHandles(se.Err) && !errors.Is(se.Err, ErrClosed) {
+		_ = l.offline(se.Op, se.Err)
+	}
+}
+
+// usable returns an error if the log has failed or was closed before the view was taken.
+func (v *View) usable() error {
+	if v.closed {
+		return ErrClosed
+	}
+	if err := v.log.broken.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// locate finds the first batch of segment i whose last offset is >= offset. If the index entry looks corrupt, it scans
+// from the start of the segment, or from the end of the preceding damage.
+func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
+	seg, st := v.list.segs[i], v.state(i)
+	if offset >= st.end {
+		return located{}, false, nil
+	}
+	floor, damaged := seg.unreadableAround(offset)
+	if damaged != nil && damaged.from <= max(offset, seg.base) {
+		return located{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: errDamaged}
+	}
+	pos, err := st.offsets.Lookup(offset - seg.base)
+	if err != nil || pos < floor {
+		pos = floor
+	}
+	b, ok, err = v.scan(i, pos, offset)
+	if pos > floor && (errors.Is(err, errTorn) || !ok && err == nil || b.base > offset && pos == b.pos) {
+		b, ok, err = v.scan(i, floor, offset)
+	}
+	switch {
+	case err == nil:
+		return b, ok, nil
+	case errors.Is(err, errTorn):
+		return located{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: err}
+	default:
+		return located{}, false, v.readFailed(err)
+	}
+}
+
+// scan walks batch headers from pos to the first batch whose last offset is >= offset.
+func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
+	r := newHeaderReader(v.list.segs[i].file, v.state(i).size)
+	defer r.close()
+	for {
+		b, err := r.header(pos)
+		if err == io.EOF {
+			return located{}, false, nil
+		}
+		if err != nil {
+			return located{}, false, fmt.Errorf("at position %d: %w", pos, err)
+		}
+		if b.LastOffset() >= offset {
+			return located{
+				pos, b.Length(), b.BaseOffset(), b.LastOffset(), b.MaxTimestamp(), b.PartitionLeaderEpoch(),
+				b.IsControl(),
+			}, true, nil
+		}
+		pos += int64(b.Length())
+	}
+}
+
+// Read returns up to maxBytes, starting at the batch that contains offset and ending below bound (the log end offset,
+// high watermark or last stable offset). The last batch may be partial, but never the first: a first batch larger than
+// maxBytes is returned whole if minOneBatch is set (KIP-74), and otherwise the result is empty. A read never spans
+// segments or known damage, so a short result does not imply the end of the log.
+//
+// It returns *OffsetOutOfRangeError, *CorruptError, or *StorageError, which takes the directory offline.
+func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, error) {
+	if err := v.usable(); err != nil {
+		return Data{}, err
+	}
+	if offset < v.LocalLogStartOffset || offset > v.EndOffset {
+		return Data{}, &OffsetOutOfRangeError{
+			Requested: offset, LogStart: v.LocalLogStartOffset, EndOffset: v.EndOffset,
+		}
+	}
+	bound = min(bound, v.EndOffset)
+	if offset >= bound {
+		return Data{}, nil
+	}
+	for i := v.list.find(offset); i < len(v.list.segs); i++ {
+		if v.list.segs[i].base >= bound {
+			return Data{}, nil
+		}
+		first, ok, err := v.locate(i, offset)
+		if err != nil {
+			return Data{}, err
+		}
+		if !ok {
+			continue
+		}
+		if _, damaged := v.list.segs[i].unreadableAround(offset); damaged != nil && damaged.from <= bound {
+			return v.list.segs[i].data(i, first, damaged.pos, maxBytes, minOneBatch), nil
+		}
+		end, err := v.endPosition(i, bound)
+		if err != nil {
+			return Data{}, err
+		}
+		return v.list.segs[i].data(i, first, end, maxBytes, minOneBatch), nil
+	}
+	return Data{}, nil
+}
+
+// endPosition returns the byte position of offset bound in segment i.
+func (v *View) endPosition(i int, bound int64) (int64, error) {
+	st := v.state(i)
+	if bound >= st.end {
+		return st.size, nil
+	}
+	b, ok, err := v.locate(i, bound)
+	if err != nil || !ok {
+		return st.size, err
+	}
+	return b.pos, nil
+}
+
+func (s *segment) data(i int, first located, end int64, maxBytes int, minOneBatch bool) Data {
+	if end < first.pos+int64(first.size) {
+		return Data{} // bound lies inside the first batch
+	}
+	length := int(min(end-first.pos, int64(max(maxBytes, 0))))
+	if length < first.size {
+		if !minOneBatch {
+			return Data{}
+		}
+		length = first.size
+	}
+	return Data{File: s.lent, Position: first.pos, Length: length, FirstBatchSize: first.size, segment: i}
+}
+
+// Found is the result of a timestamp lookup.
+type Found struct {
+	Offset, Timestamp int64
+	Epoch             int32 // leader epoch of the batch, or -1
+}
+
+// maxMarkersSkipped bounds the work of NextTimestamp.
+const maxMarkersSkipped = 32
+
+// NextTimestamp returns the largest timestamp (Unix ms) of the first local data batch with records in [offset, bound),
+// or -1 if that cannot be determined. found is false if the range has only transaction markers, or nothing.
+func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) {
+	offset = max(offset, v.LocalLogStartOffset)
+	for range maxMarkersSkipped {
+		if offset >= bound {
+			return -1, false
+		}
+		if v.usable() != nil {
+			break
+		}
+		i := v.list.find(offset)
+		switch b, ok, err := v.locate(i, offset); {
+		case err != nil, !ok && i+1 == len(v.list.segs):
+			return -1, true
+		case !ok: // compaction removed the rest of the segment
+			offset = v.list.segs[i+1].base
+		case b.control:
+			offset = b.last + 1
+		default:
+			return max(b.maxTimestamp, -1), b.base < bound
+		}
+	}
+	return -1, true
+}
+
+// TimestampAt returns the largest timestamp (Unix ms) of the local batch that contains offset, or -1 if there is none or
+// it cannot be read.
+func (v *View) TimestampAt(offset int64) int64 {
+	if v.usable() != nil || offset < v.LocalLogStartOffset {
+		return -1
+	}
+	if b, ok, err := v.locate(v.list.find(offset), offset); err == nil && ok {
+		return b.maxTimestamp
+	}
+	return -1
+}
+
+// OffsetForTime returns the first record in [LocalLogStartOffset, bound) with a timestamp of at least ts (Unix ms).
+func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
+	if err := v.usable(); err != nil {
+		return Found{}, false, err
+	}
+	for i := v.list.find(v.LocalLogStartOffset); i < len(v.list.segs); i++ {
+		if v.maxTimestamp(i).timestamp < ts {
+			continue
+		}
+		f, ok, err = v.findTime(i, ts)
+		if err != nil || ok {
+			return f, ok && f.Offset < bound, err
+		}
+	}
+	return Found{}, false, nil
+}
+
+func (v *View) findTime(i int, ts int64) (Found, bool, error) {
+	seg, st := v.list.segs[i], v.state(i)
+	rel, err := st.times.Lookup(ts)
+	if err != nil {
+		rel = 0
+	}
+	first, ok, err := v.locate(i, max(seg.base+rel, v.LocalLogStartOffset))
+	if err != nil || !ok {
+		return Found{}, false, err
+	}
+	r := newHeaderReader(seg.file, st.size)
+	defer r.close()
+	for pos, next := first.pos, first.base; ; {
+		h, err := r.header(pos)
+		if err == io.EOF {
+			return Found{}, false, nil
+		}
+		if err != nil {
+			return Found{}, false, v.headerError(seg, next, err)
+		}
+		if h.MaxTimestamp() >= ts {
+			f, ok, err := v.firstRecord(seg, pos, h.Length(), ts)
+			if err != nil || ok {
+				return f, ok, err
+			}
+		}
+		pos, next = pos+int64(h.Length()), h.NextOffset()
+	}
+}
+
+// headerError classifies a failure to read the header of the batch that is expected at offset.
+func (v *View) headerError(seg *segment, offset int64, err error) error {
+	if errors.Is(err, errTorn) {
+		return &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: err}
+	}
+	return v.readFailed(err)
+}
+
+// firstRecord finds the first record of a batch with a timestamp of at least ts and not below the log start.
+func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, bool, error) {
+	b, err := readBatch(seg.file, pos, size, nil)
+	if err != nil {
+		return Found{}, false, v.readFailed(err)
+	}
+	for r, err := range b.Stamps(record.Limits{}) {
+		if err != nil {
+			return Found{}, false, &CorruptError{
+				Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err,
+			}
+		}
+		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LocalLogStartOffset {
+			return Found{Offset: o, Timestamp: t, Epoch: b.PartitionLeaderEpoch()}, true, nil
+		}
+	}
+	return Found{}, false, nil
+}
+
+// MaxTimestamp returns the first record with the max timestamp at or above the local log start offset (KIP-734). It
+// returns false if the log is empty or that record is at or above bound.
+func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
+	if err := v.usable(); err != nil {
+		return Found{}, false, err
+	}
+	best, largest := -1, timestampOffset{record.NoTimestamp, -1}
+	for i := v.list.find(v.LocalLogStartOffset); i < len(v.list.segs); i++ {
+		l := v.maxTimestamp(i)
+		if v.list.segs[i].base < v.LocalLogStartOffset && l.timestamp >= 0 {
+			// DeleteRecords may have removed that record, even from the middle of a batch.
+			b, ok, err := v.locate(i, l.offset)
+			if err != nil {
+				return Found{}, false, err
+			}
+			if !ok || b.base < v.LocalLogStartOffset {
+				if l, err = v.maxTimestampFrom(i, v.LocalLogStartOffset); err != nil {
+					return Found{}, false, err
+				}
+			}
+		}
+		if l.timestamp > largest.timestamp {
+			best, largest = i, l
+		}
+	}
+	if best < 0 {
+		// No record has a timestamp. Like Kafka, return the first record.
+		if v.EndOffset <= v.LocalLogStartOffset {
+			return Found{}, false, nil
+		}
+		best, largest = v.list.find(v.LocalLogStartOffset), timestampOffset{record.NoTimestamp, v.LocalLogStartOffset}
+	}
+	b, ok, err := v.locate(best, largest.offset)
+	if err != nil || !ok {
+		return Found{}, false, err
+	}
+	f, ok, err = v.firstRecord(v.list.segs[best], b.pos, b.size, largest.timestamp)
+	return f, ok && f.Offset < bound, err
+}
+
+// maxTimestampFrom returns the max timestamp in segment i at or above offset.
+func (v *View) maxTimestampFrom(i int, offset int64) (timestampOffset, error) {
+	seg, st := v.list.segs[i], v.state(i)
+	largest := timestampOffset{record.NoTimestamp, seg.base}
+	first, ok, err := v.locate(i, offset)
+	if err != nil || !ok {
+		return largest, err
+	}
+	r := newHeaderReader(seg.file, st.size)
+	defer r.close()
+	for pos, next := first.pos, first.base; ; {
+		h, err := r.header(pos)
+		if err == io.EOF {
+			return largest, nil
+		}
+		if err != nil {
+			return largest, v.headerError(seg, next, err)
+		}
+		if t := h.MaxTimestamp(); t > largest.timestamp {
+			last := h.LastOffset()
+			if h.BaseOffset() < offset {
+				if t, err = v.maxRecordTimestamp(seg, pos, h.Length(), offset); err != nil {
+					return largest, err
+				}
+			}
+			if t > largest.timestamp {
+				largest = timestampOffset{t, last}
+			}
+		}
+		pos, next = pos+int64(h.Length()), h.NextOffset()
+	}
+}
+
+// maxRecordTimestamp returns the max timestamp of the batch's records at or above offset, or -1.
+func (v *View) maxRecordTimestamp(seg *segment, pos int64, size int, offset int64) (int64, error) {
+	b, err := readBatch(seg.file, pos, size, nil)
+	if err != nil {
+		return 0, v.readFailed(err)
+	}
+	largest := record.NoTimestamp
+	for r, err := range b.Stamps(record.Limits{}) {
+		if err != nil {
+			return 0, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
+		}
+		if r.Offset >= offset {
+			largest = max(largest, r.Timestamp)
+		}
+	}
+	return largest, nil
+}
+
+// UpperBound returns an approximate upper bound on the offsets in d, for use with AbortedTxns.
+func (v *View) UpperBound(d Data) (int64, error) {
+	if d.Length == 0 {
+		return v.LocalLogStartOffset, nil
+	}
+	st := v.state(d.segment)
+	rel, ok, err := st.offsets.OffsetAfter(d.Position + int64(d.Length))
+	if err != nil {
+		return 0, v.readFailed(err)
+	}
+	switch {
+	case ok:
+		return v.list.segs[d.segment].base + rel, nil
+	case d.segment+1 < len(v.list.segs):
+		return v.list.segs[d.segment+1].base, nil
+	default:
+		return v.EndOffset, nil
+	}
+}
+
+// AbortedTxns returns a superset of the aborted transactions that overlap [start, end), in marker order.
+func (v *View) AbortedTxns(start, end int64) []AbortedTxn {
+	out := []AbortedTxn{}
+	for i := v.list.find(start); i < len(v.list.segs); i++ {
+		for _, e := range v.state(i).txns {
+			if e.LastOffset >= start && e.FirstOffset < end {
+				out = append(out, AbortedTxn{e.ProducerID, e.FirstOffset})
+			}
+			if e.LastStableOffset >= end {
+				return out
+			}
+		}
+	}
+	return out
+}
+
+// AbortedTxn is an aborted transaction as a Fetch response lists it.
+type AbortedTxn struct {
+	ProducerID, FirstOffset int64
+}

@@ -1,0 +1,435 @@
+package log
+
+import (
+	"errors"
+	"io"
+	"math"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/producer"
+)
+
+// With tiered storage (KIP-405) a log may start below its first segment. Leaders delete the remote records below the
+// log start offset, so it must never rise by accident. An offset that is too low is harmless: the remote log raises it.
+
+// remoteMarker names an empty file that is durable before the first segment stops implying the log start offset.
+const remoteMarker = "remote-tier"
+
+// RemoteCacheDir is the directory, inside a log directory, for cached remote data. Kafka reserves the same name.
+const RemoteCacheDir = "remote-log-index-cache"
+
+// Remote describes the records [Start, End) in the remote tier.
+type Remote struct {
+	Start, End int64
+	Epochs     epoch.Cache
+}
+
+// CommonEnd returns the offset up to which the remote records equal those of a log with the given epochs and log end
+// offset. ok is false if they have no known record in common.
+func (r Remote) CommonEnd(epochs epoch.Cache, end int64) (common int64, ok bool) {
+	return epochs.CommonEnd(r.Epochs, min(r.End, end))
+}
+
+// localStart returns the first offset that can be read locally. The caller holds mu.
+func (l *Log) localStart() int64 {
+	if l.remote {
+		return max(l.logStart, l.list.segs[0].base)
+	}
+	return l.logStart
+}
+
+// UsesRemote reports whether the log has relied on the remote tier since its last reset or DropRemote.
+func (v *View) UsesRemote() bool { return v.remote }
+
+// PresumesRemote reports whether a tiered log was opened with neither a marker nor a checkpoint that explains its first
+// segment's offset. Either its segments were copied without them, or the earlier ones expired before the topic became
+// tiered. The log starts at the lower offset; a leader calls DropRemote if the remote log lacks those records.
+func (v *View) PresumesRemote() bool { return v.presumed }
+
+// EpochsVerified reports that a log with remote records has lost none of their leader epochs. Its first epoch may still
+// start above the log start offset, if it was copied from a compacted log. After Open, only AdoptRemote can tell.
+func (v *View) EpochsVerified() bool { return v.remote && !v.unverified }
+
+// setRemote durably creates or removes remoteMarker. The caller holds mu.
+func (l *Log) setRemote(remote bool) (err error) {
+	switch {
+	case remote == l.remote && !l.remotePresumed:
+		return nil
+	case remote:
+		err = vfs.WriteFileAtomic(l.o.FS, l.path(remoteMarker), nil)
+	default:
+		if err = removeIfExists(l.o.FS, l.path(remoteMarker)); err == nil {
+			err = l.o.FS.SyncDir(l.o.Dir)
+		}
+	}
+	if err == nil {
+		l.remote, l.remotePresumed = remote, false
+	}
+	return err
+}
+
+// LocalRetentionEnd returns the offset below which the segments breach local retention; a negative limit is no limit.
+// It rolls an active segment that breaches it, so that it can be uploaded.
+func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64) (int64, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return 0, err
+	}
+	size := l.sealedSize + l.active.size
+	due := func(i int) bool {
+		size -= l.stateOf(i).size
+		tooLarge := retentionBytes >= 0 && size >= retentionBytes
+		tooOld := retentionMs >= 0 && now.UnixMilli()-l.retentionTimestamp(i) > retentionMs
+		return tooLarge || tooOld
+	}
+	n, last := 0, len(l.list.segs)-1
+	for n < last && due(n) {
+		n++
+	}
+	end := l.list.segs[n].base
+	if n == last && l.active.size > 0 && l.hw == l.leo && due(last) {
+		if err := l.roll(l.leo); ifNotFull(err) != nil {
+			return 0, l.diskError("roll", err)
+		}
+		end = l.list.last().base
+	}
+	return end, nil
+}
+
+// SegmentEnd returns the offset after the local segment that contains offset.
+func (v *View) SegmentEnd(offset int64) int64 {
+	if i := v.list.find(offset); i+1 < len(v.list.segs) {
+		return v.list.segs[i+1].base
+	}
+	return v.EndOffset
+}
+
+// ErrTruncated is returned by Offload if the records that the caller has checked may have been replaced since.
+var ErrTruncated = errors.New("the log was truncated meanwhile")
+
+// Offload removes the local segments that end at or below end, without changing the log start offset. The caller has
+// compared their records, as they are in checked, with the remote tier (P13).
+func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	if checked.log != l || checked.truncations != l.truncations {
+		return ErrTruncated
+	}
+	n := l.list.find(min(end, l.hw))
+	if n == 0 {
+		return nil
+	}
+	if !l.remote || l.remotePresumed {
+		if err := l.setRemote(true); err != nil {
+			return l.diskError("write "+remoteMarker, err)
+		}
+		l.publish()
+		l.positionsUnsaved = true
+		if err := ifNotFull(l.savePositionsDue()); err != nil {
+			return err
+		}
+	}
+	if err := l.keepProducersAt(n); err != nil {
+		return l.offlineUnlessTyped("sync producer snapshot", err)
+	}
+	var keep *discarding
+	if disposal == Discard {
+		bytes := int64(0)
+		for i := range n {
+			bytes += l.stateOf(i).size
+		}
+		var err error
+		const cause = "local retention, although the remote log has given up these offsets"
+		if keep, err = l.startDiscarding(l.localStart(), l.list.segs[n].base, bytes, cause); err != nil {
+			return l.offlineUnlessTyped("keep discarded records", err)
+		}
+	}
+	return l.removeOldest(n, "local retention", keep)
+}
+
+// keepProducersAt makes the producer snapshot at the base of segment i durable, because replay cannot rebuild it once
+// the earlier segments are gone. The caller holds mu.
+func (l *Log) keepProducersAt(i int) error {
+	base := l.list.segs[i].base
+	path := l.path(snapshotName(base))
+	if _, err := l.o.FS.Stat(path); !isNotExist(err) {
+		return l.syncFile(path)
+	}
+	p, err := l.replayProducers(l.list.segs, l.stateOf, base, base)
+	if err != nil {
+		return err
+	}
+	return ifNotFull(vfs.WriteFileAtomic(l.o.FS, path, producer.FormatSnapshot(&p)))
+}
+
+// AdoptRemote is RestoreEpochs, and also raises the log start offset to that of r. That deletes local records, so the
+// caller must have compared the log with r by content.
+func (l *Log) AdoptRemote(r Remote) error { return l.adoptRemote(r, r.Start) }
+
+// RestoreEpochs restores the leader epochs of remote records after the epoch checkpoint was lost. It does nothing if r
+// belongs to a different history.
+func (l *Log) RestoreEpochs(r Remote) error { return l.adoptRemote(r, 0) }
+
+func (l *Log) adoptRemote(r Remote, logStart int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	first, known := l.epochs.Earliest()
+	if !known {
+		first = epoch.Entry{Epoch: math.MaxInt32, StartOffset: l.localStart()}
+	}
+	incomplete := l.remote && first.StartOffset > max(l.logStart, r.Start)
+	common, ok := r.CommonEnd(l.epochs, l.leo)
+	if !ok && incomplete {
+		// No epoch is left to compare. The marker shows that this log deleted these records because r had them.
+		common = min(first.StartOffset, r.End)
+		for _, e := range r.Epochs.Entries() {
+			if e.Epoch > first.Epoch {
+				common = min(common, e.StartOffset)
+			}
+		}
+		ok = common > r.Start
+	}
+	if !ok {
+		return nil
+	}
+	if incomplete && common > l.logStart {
+		merged := r.Epochs.Range(l.logStart, min(common, first.StartOffset))
+		for _, e := range l.epochs.Entries() {
+			merged, _, _ = merged.Assign(e.Epoch, e.StartOffset) // entries are never negative
+		}
+		restored := !merged.Equal(l.epochs)
+		l.epochs, l.epochsStale, l.epochsUnverified = merged, l.epochsStale || restored, false
+		l.publish()
+		if restored {
+			l.event(Event{Kind: EventRebuilt, From: l.logStart, To: first.StartOffset,
+				Cause: epoch.CheckpointName + ": epochs of remote records restored from the manifest"})
+			if err := l.persistEpochs(); err != nil {
+				return l.diskError("write "+epoch.CheckpointName, err)
+			}
+		}
+	}
+	if logStart > l.logStart {
+		l.moveLogStart(logStart, "the remote log's start")
+		l.positionsUnsaved = true
+	}
+	return l.savePositionsDue()
+}
+
+// DropRemote raises the log start offset to the first local record, because the remote records are gone or are about to
+// be deleted.
+func (l *Log) DropRemote(reason string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil || !l.remote {
+		return err
+	}
+	if start := l.localStart(); start > l.logStart {
+		l.moveLogStart(start, reason)
+	}
+	// Without the marker, Open would take the epochs of the remote records for those of a missing segment.
+	if err := dropEpochsIfFull(l.o.FS, l.path(epoch.CheckpointName), l.persistEpochs()); err != nil {
+		return l.diskError("write "+epoch.CheckpointName, err)
+	}
+	if err := l.setRemote(false); err != nil {
+		return l.diskError("remove "+remoteMarker, err)
+	}
+	l.publish()
+	return nil
+}
+
+// StartAfterRemote removes all local data and continues the log at r.End, with the log start offset and epochs of r and
+// the producer snapshot at r.End. After a crash the log is either a prefix of the old one or has all of the new state.
+func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string, disposal Disposal) error {
+	producers, err := producer.ParseSnapshot(snapshot)
+	if err != nil {
+		return err
+	}
+	for _, st := range producers.ByID {
+		st.LastSeen = max(st.LastSeen, l.now().UnixMilli())
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	return l.restart(r, producers, reason, disposal)
+}
+
+// writeRemoteState durably writes the state of a log that continues r, or removes the marker if r is empty. The log has
+// no segment, and creating one commits the state. The caller holds mu.
+func (l *Log) writeRemoteState(r Remote, producers *producer.Table) error {
+	if r.Start == r.End {
+		return l.setRemote(false)
+	}
+	l.epochsSaved = nil
+	if err := epoch.Write(l.o.FS, l.path(epoch.CheckpointName), r.Epochs); err != nil {
+		return err
+	}
+	if err := vfs.WriteFileAtomic(l.o.FS, l.path(snapshotName(r.End)), producer.FormatSnapshot(producers)); err != nil {
+		return err
+	}
+	return l.setRemote(true)
+}
+
+// Sealed is the part [Start, End) of one segment that will not change, with the state that an upload needs. It keeps
+// only that segment's file open. The caller must Release it.
+type Sealed struct {
+	Start, End int64
+	// Batches begins with the batch that contains Start.
+	Batches *io.SectionReader
+	Epochs  epoch.Cache
+	// Aborted has the aborted transactions that overlap the range.
+	Aborted []index.TxnEntry
+	// Producers is the producer snapshot at End.
+	Producers []byte
+	// Compacted is View.MayBeCompacted.
+	Compacted bool
+
+	extent extent
+}
+
+// Sealed returns the rest of the segment that contains offset, which must be local. It returns nil unless that segment
+// is sealed and below the last stable offset. previous, if not nil, is an earlier result of the same leader epoch; it
+// shortens the replay for a segment without a producer snapshot. It syncs the segment if that is still pending, and
+// returns *CorruptError if it is known to be damaged.
+func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	if v.list.find(offset) == len(v.list.segs)-1 {
+		return nil, nil
+	}
+	return v.SealedTo(offset, v.EndOffset, previous)
+}
+
+// SealedTo is like Sealed, but ends at the batch boundary to if the segment continues beyond it. That segment may be
+// the active one.
+func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	if offset < v.LocalLogStartOffset {
+		return nil, &OffsetOutOfRangeError{Requested: offset, LogStart: v.LocalLogStartOffset, EndOffset: v.EndOffset}
+	}
+	i := v.list.find(offset)
+	s := &Sealed{Start: offset, End: min(to, v.SegmentEnd(offset)), Epochs: v.Epochs, Compacted: v.MayBeCompacted()}
+	if s.End <= offset || s.End > v.LastStableOffset {
+		return nil, nil
+	}
+	// A sole replica is elected cleanly after a power loss, and would then remove the uploaded records that it lost.
+	if v.log.RecoveryPoint() < s.End {
+		flush := v.log.flushSealed
+		if i == len(v.list.segs)-1 {
+			flush = v.log.Flush
+		}
+		if err := flush(); err != nil {
+			return nil, err
+		}
+	}
+	var err error
+	if s.extent, err = v.extent(i, offset, s.End); err != nil {
+		return nil, err
+	}
+	if s.End < s.extent.limit {
+		if s.extent.end, err = v.endPosition(i, s.End); err != nil {
+			return nil, err
+		}
+	}
+	s.Batches = io.NewSectionReader(s.extent.seg.lent, s.extent.pos, s.extent.end-s.extent.pos)
+	if s.Producers, err = v.ProducersAt(s.End, previous); err != nil {
+		return nil, err
+	}
+	for k := i; k < len(v.list.segs); k++ {
+		for _, e := range v.state(k).txns {
+			if e.LastOffset >= s.Start && e.FirstOffset < s.End {
+				s.Aborted = append(s.Aborted, e)
+			}
+		}
+	}
+	s.extent.seg.refs.Add(1)
+	return s, nil
+}
+
+// Release invalidates Batches.
+func (s *Sealed) Release() { s.extent.seg.release() }
+
+// Scan calls visit for each batch, which is valid during the call. It returns *CorruptError for one that fails the
+// checks of Scrub.
+func (s *Sealed) Scan(visit func(record.Batch)) error {
+	return s.extent.scan(func(b record.Batch) error {
+		visit(b)
+		return nil
+	})
+}
+
+// ProducersAt returns the producer snapshot at a local batch boundary, without blocking appends. It replays the batches
+// after the nearest snapshot file or after previous, which may be nil. The result is invalid if the log was truncated
+// after the view was taken.
+func (v *View) ProducersAt(offset int64, previous *Sealed) ([]byte, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	first := v.list.find(v.LocalLogStartOffset)
+	var table producer.Table
+	from := v.LocalLogStartOffset
+	for i := v.list.find(offset); i >= first; i-- {
+		base := v.list.segs[i].base
+		data, err := vfs.ReadFile(v.log.o.FS, filepath.Join(v.dir, snapshotName(base)))
+		if isNotExist(err) && previous != nil && previous.End == base {
+			data, err = previous.Producers, nil
+		}
+		if isNotExist(err) {
+			if now := v.log.cur.Load(); now.closed || now.firstBase > base {
+				return nil, ErrClosed // the snapshot was deleted with its segment, or moved
+			}
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		if p, err := producer.ParseSnapshot(data); err == nil {
+			table, from = p, base
+			break
+		}
+	}
+	for i := v.list.find(from); i < len(v.list.segs) && v.list.segs[i].base < offset; i++ {
+		err := replaySegment(v.dir, &table, v.list.segs[i], v.state(i), from, offset, 0, func(index.TxnEntry) {})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return producer.FormatSnapshot(&table), nil
+}
+
+// SegmentsFrom describes the local segments that have offsets from offset on, oldest first. The first one's size
+// excludes the batches below offset.
+func (v *View) SegmentsFrom(offset int64) ([]SegmentInfo, error) {
+	if err := v.usable(); err != nil {
+		return nil, err
+	}
+	i := v.list.find(offset)
+	all := slices.Clip(v.Segments()[i:])
+	for k := range all[:len(all)-1] {
+		all[k].EndOffset = all[k+1].BaseOffset // includes a gap left by compaction
+	}
+	if offset > all[0].BaseOffset {
+		position, err := v.endPosition(i, offset)
+		if err != nil {
+			return nil, err
+		}
+		all[0].BaseOffset, all[0].Size = offset, all[0].Size-position
+	}
+	return all, nil
+}

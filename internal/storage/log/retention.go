@@ -1,0 +1,257 @@
+package log
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+)
+
+const deletedSuffix = ".deleted"
+
+// AdvanceLogStart durably raises the log start offset, for DeleteRecords or to follow the leader. A lower offset is
+// ignored; one above the high watermark returns *OffsetOutOfRangeError. The next Retain deletes the segments below it.
+func (l *Log) AdvanceLogStart(offset int64, reason string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	if offset > l.hw {
+		return &OffsetOutOfRangeError{Requested: offset, LogStart: l.logStart, EndOffset: l.hw}
+	}
+	if offset > l.logStart {
+		l.moveLogStart(offset, reason)
+		l.positionsUnsaved = true
+	}
+	return l.savePositionsDue()
+}
+
+// moveLogStart raises the log start offset and publishes a view. The caller holds mu.
+func (l *Log) moveLogStart(offset int64, reason string) {
+	from := l.logStart
+	l.logStart = offset
+	l.hw = max(l.hw, offset)
+	if truncated := l.epochs.TruncateFromStart(offset); !truncated.Equal(l.epochs) {
+		l.epochs, l.epochsStale = truncated, true
+	}
+	l.publish()
+	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), offset)) // after publish; see Dirs.writePositions
+	l.event(Event{Kind: EventLogStartMoved, From: from, To: offset, Cause: reason})
+}
+
+// LogStartToSave returns the log start offset and whether it must be checkpointed, which is when the first segment's
+// name does not imply it. It never does in a tiered log. A closed log with records saves it anyway, so that the next
+// Open notices if the first segment has disappeared.
+func (l *Log) LogStartToSave() (int64, bool) {
+	v := l.cur.Load()
+	implied := v.LogStartOffset <= v.firstBase && !v.remote && !l.config.Load().Tiered && !l.retiring.Load()
+	closedWithRecords := v.closed && v.EndOffset > v.LogStartOffset
+	return v.LogStartOffset, !implied || closedWithRecords
+}
+
+// Retain deletes segments that are below the log start offset or breach retention.bytes or retention.ms, and returns
+// their number. It also removes files whose deletion delay has passed.
+func (l *Log) Retain(now time.Time) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return 0, err
+	}
+	l.deleteDue(now)
+	c := l.config.Load()
+	n, err := l.retainWhile("log start", func(i int) bool {
+		return i+1 < len(l.list.segs) && l.list.segs[i+1].base <= l.logStart
+	})
+	if err != nil || !c.Cleanup.Deletes() || c.Tiered || c.Paused(now) {
+		return n, err
+	}
+	if total := l.sealedSize + l.active.size; c.RetentionBytes >= 0 && total >= c.RetentionBytes {
+		surplus := total - c.RetentionBytes
+		m, err := l.retainWhile("retention.bytes", func(i int) bool {
+			surplus -= l.stateOf(i).size
+			return surplus >= 0
+		})
+		if n += m; err != nil {
+			return n, err
+		}
+	}
+	if c.RetentionMs < 0 {
+		return n, nil
+	}
+	nowMs := now.UnixMilli()
+	m, err := l.retainWhile("retention.ms", func(i int) bool {
+		largest := l.retentionTimestamp(i)
+		if largest-nowMs > c.TimestampAfterMaxMs {
+			l.heldByFuture(l.list.segs[i].base, largest)
+		}
+		return nowMs-largest > c.RetentionMs
+	})
+	return n + m, err
+}
+
+func (l *Log) stateOf(i int) *segmentState {
+	if i == len(l.list.segs)-1 {
+		return &l.active
+	}
+	return &l.list.segs[i].sealed
+}
+
+// retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none. A segment
+// whose timestamps are not all known expires no earlier than the next one.
+func (l *Log) retentionTimestamp(i int) int64 {
+	if st := l.stateOf(i); st.partial && i+1 < len(l.list.segs) {
+		return max(st.maxTimestamp.timestamp, l.retentionTimestamp(i+1))
+	}
+	if t := l.stateOf(i).maxTimestamp.timestamp; t >= 0 {
+		return t
+	}
+	info, err := l.o.FS.Stat(l.path(logName(l.list.segs[i].base)))
+	if err != nil {
+		return l.now().UnixMilli() // treat as new, so that it is not deleted
+	}
+	return info.ModTime().UnixMilli()
+}
+
+func (l *Log) heldByFuture(base, largest int64) {
+	if l.blockedSegment == base {
+		return
+	}
+	l.blockedSegment = base
+	l.event(Event{Kind: EventHeldByFuture, From: base, To: l.leo,
+		Cause: "max timestamp " + time.UnixMilli(largest).UTC().Format(time.RFC3339)})
+}
+
+// retainWhile deletes the oldest segments while they qualify and are below the high watermark.
+func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error) {
+	n, last := 0, len(l.list.segs)-1
+	for ; n <= last; n++ {
+		end := l.leo
+		if n < last {
+			end = l.list.segs[n+1].base
+		}
+		if n == last && l.active.size == 0 || l.hw < end || !qualifies(n) {
+			break
+		}
+	}
+	if n == 0 {
+		return 0, nil
+	}
+	if n > last {
+		switch err := l.roll(l.leo); {
+		case IsFull(err) && last > 0:
+			n = last // cannot roll on a full disk; delete only the sealed segments
+		case err != nil:
+			return 0, l.diskError("roll", err)
+		}
+	}
+	return n, l.deleteOldest(n, cause)
+}
+
+// deleteOldest raises the log start offset over the n oldest segments and removes them.
+func (l *Log) deleteOldest(n int, cause string) error {
+	if newStart := l.list.segs[n].base; newStart > l.logStart {
+		l.moveLogStart(newStart, cause)
+	}
+	return l.removeOldest(n, cause, nil)
+}
+
+// removeOldest takes the n oldest segments out of the log, then renames their files.
+func (l *Log) removeOldest(n int, cause string, keep *discarding) error {
+	gone := l.list.segs[:n]
+	newStart := l.list.segs[n].base
+	event := Event{Kind: EventSegmentsDeleted, From: gone[0].base, To: newStart, Cause: keep.explain(cause)}
+	for i := range gone {
+		event.Bytes += l.stateOf(i).size
+	}
+	// Keep checkpointing the log start offset until the renames are durable, since a crash could undo them.
+	l.retiring.Store(true)
+	l.setSegments(slices.Clone(l.list.segs[n:]))
+	l.publish()
+	if err := l.retireSegments(gone, false, keep); err != nil {
+		return l.offlineUnlessTyped("delete segments", err)
+	}
+	l.retiring.Store(false)
+	// Retention must work on a full disk. Outdated epochs are harmless in a tiered log, but in any other Open would take
+	// them for those of a missing segment.
+	if err := l.persistEpochs(); err != nil && !l.remote {
+		if err := dropEpochsIfFull(l.o.FS, l.path(epoch.CheckpointName), err); err != nil {
+			return l.diskError("write "+epoch.CheckpointName, err)
+		}
+	}
+	l.event(event)
+	return nil
+}
+
+// retireSegments renames segment files for deletion after file.delete.delay.ms. Truncation sets newestFirst, so that a
+// crash leaves no gap. keep, if not nil, gets the .log files instead.
+func (l *Log) retireSegments(segs []*segment, newestFirst bool, keep *discarding) error {
+	if len(segs) == 0 {
+		return nil
+	}
+	order := slices.Clone(segs)
+	if newestFirst {
+		slices.Reverse(order)
+	}
+	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
+	for _, s := range order {
+		s.pin()
+		// The indexes go first. Open takes indexes without their .log file for the traces of a missing one.
+		for _, name := range [...]string{indexName(s.base), timeName(s.base), txnName(s.base)} {
+			if err := l.retireFile(name, due); err != nil {
+				return err
+			}
+		}
+		if err := keep.take(s); err != nil {
+			return err
+		}
+		for _, name := range [...]string{logName(s.base), snapshotName(s.base)} {
+			if err := l.retireFile(name, due); err != nil {
+				return err
+			}
+		}
+	}
+	return l.o.FS.SyncDir(l.o.Dir)
+}
+
+func (l *Log) retireFile(name string, due time.Time) error {
+	from, to := l.path(name), l.path(name+deletedSuffix)
+	if err := l.o.FS.Rename(from, to); err != nil {
+		if isNotExist(err) {
+			return nil
+		}
+		return err
+	}
+	l.names = nil
+	if strings.HasSuffix(name, ".snapshot") && snapshotOffset(name) == l.snapshotAt {
+		l.snapshotAt = -1
+	}
+	l.pendingDeletes = append(l.pendingDeletes, pendingDelete{to, due})
+	return nil
+}
+
+// DeleteDue removes the files whose deletion delay has passed.
+func (l *Log) DeleteDue(now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	// In a failed log, the renamed files may be all that explains a deletion that was not completed.
+	if l.usable() == nil {
+		l.deleteDue(now)
+	}
+}
+
+func (l *Log) deleteDue(now time.Time) {
+	kept := l.pendingDeletes[:0]
+	for _, p := range l.pendingDeletes {
+		if p.due.After(now) {
+			kept = append(kept, p)
+			continue
+		}
+		// On failure the file is removed at the next startup.
+		_ = l.o.FS.Remove(filepath.Join(l.o.Dir, filepath.Base(p.path)))
+	}
+	l.pendingDeletes = kept
+}

@@ -1,0 +1,430 @@
+package tier
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// A new leader compares its log with the remote log, by leader epochs and then by content. There are three outcomes:
+//
+//   - The remote log is a prefix of the leader's. Uploads continue at its end.
+//   - The leader's log is a strict prefix of the remote log. The leader continues at the remote end; see takeOver.
+//   - They differ. The leader's log wins only if an unclean election or an operator chose that, and the replaced objects
+//     are then kept for the grace period. Otherwise neither is changed, and the conflict is reported.
+
+// acquire reads the manifest and returns a copy that names this leader as the owner. It rebuilds one that is missing or
+// corrupt from the segment objects. It returns ErrNotFound if there are none, or if the log is empty.
+func (w *worker) acquire() (*Manifest, error) {
+	m, version, err := w.m.readManifest(w.ctx, w.id)
+	w.version = version
+	if damaged(err) {
+		m, err = w.rebuildManifest(err)
+	} else if err == nil {
+		m = m.next()
+	}
+	if err != nil {
+		return nil, err
+	}
+	if m.Owner.Compare(w.owner()) > 0 {
+		return nil, w.fencedBy(m)
+	}
+	m.Owner = w.owner()
+	return m, nil
+}
+
+// deposedFor is how long a leader may stay in its epoch after a later leader of its own cluster has claimed the manifest.
+// By then its metadata has caught up, or it has lost its session.
+const deposedFor = time.Minute
+
+// fencedBy returns the error for a manifest that has a later owner.
+func (w *worker) fencedBy(m *Manifest) error {
+	err := fmt.Errorf("%w: leader epoch %d of incarnation %d; this leader has epoch %d of incarnation %d",
+		ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
+	if w.fencedAt.IsZero() {
+		w.fencedAt = time.Now()
+	}
+	if time.Since(w.fencedAt) < deposedFor {
+		return err
+	}
+	return &ConflictError{From: m.LogStart, To: m.End(), cause: err.Error() + ", and knows of no later one"}
+}
+
+// rebuildManifest replaces a manifest that could not be read because of cause.
+func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
+	h, err := w.history()
+	if err != nil {
+		return nil, err
+	}
+	// If the last objects are gone too, only a local log shows that their offsets were used. An operator must decide.
+	if h.end == h.logStart && w.role.Duty == Elected {
+		return nil, cause
+	}
+	m, err := manifestRequest(w.ctx, w.m, w.rebuildRequest(h.logStart))
+	if err != nil {
+		return nil, err
+	}
+	if m.End() == m.LogStart {
+		return nil, fmt.Errorf("%w (%s)", ErrNotFound, cause.Error())
+	}
+	w.record(ledger.RemoteLogRepaired, offsetRange{m.LogStart, m.End()},
+		"the manifest is rebuilt from the segment objects: "+cause.Error())
+	return m, m.paginate(w.put)
+}
+
+// rebuildRequest does not refer to the worker, because manifestRequest may abandon it.
+func (w *worker) rebuildRequest(logStart int64) func() (*Manifest, error) {
+	ctx, bucket, id := w.ctx, w.m.bucket, w.id
+	return func() (*Manifest, error) {
+		listed, err := bucket.list(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		return bucket.rebuildManifest(ctx, id, listed, logStart)
+	}
+}
+
+// relation is how a leader's log relates to the remote log.
+type relation struct {
+	// agreed is the leader's log, cut at the first batch that has the epoch of the remote one but other records.
+	agreed history
+	// behind is set if the log is a strict prefix of the remote log.
+	behind bool
+}
+
+// relate compares the log with m. If the last batch with a common leader epoch is equal, so are those before it, as
+// good as certainly; offload checks them all before it deletes any.
+func (w *worker) relate(m *Manifest) (relation, error) {
+	h, err := w.history()
+	if err != nil {
+		return relation{}, err
+	}
+	common, ok := m.remote().CommonEnd(h.epochs, h.end)
+	if !ok {
+		return relation{h, h.behind(m)}, nil
+	}
+	ctx, p := w.ctx, w.Partition
+	compare := func(r offsetRange) error {
+		_, err := manifestRequest(ctx, w.m, func() (struct{}, error) { return struct{}{}, p.compare(ctx, m, r, false) })
+		return err
+	}
+	err = compare(offsetRange{common - 1, common})
+	conflict, differs := errors.AsType[*ConflictError](err)
+	if differs || m.KeepLocal {
+		// Damage may hide the first difference. The one that is known is then the best estimate.
+		err = compare(offsetRange{h.localStart, common})
+		if first, ok := errors.AsType[*ConflictError](err); ok {
+			conflict, differs = first, true
+		}
+	}
+	if _, found := errors.AsType[*ConflictError](err); err != nil && !found && !inconclusive(err) {
+		return relation{}, err
+	}
+	if differs {
+		h.end = conflict.From
+		return relation{agreed: h}, nil
+	}
+	return relation{h, h.behind(m)}, nil
+}
+
+// claim fences earlier leaders and makes the manifest agree with this leader's log.
+func (w *worker) claim() error {
+	next, err := w.acquire()
+	if errors.Is(err, ErrNotFound) {
+		return w.create()
+	} else if err != nil {
+		return err
+	}
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RestoreEpochs(next.remote()) }); err != nil {
+		return err
+	}
+	if err := w.dropPresumed(next.MaxEnd); err != nil {
+		return err
+	}
+	rel, err := w.relate(next)
+	if err != nil {
+		return err
+	}
+	if rel.behind && !next.KeepLocal {
+		w.replica.Suspend(w.role)
+		return ErrRoleChanged
+	}
+	if err := w.checkConflict(next, rel.agreed); err != nil {
+		return err
+	}
+	// The previous leader may have applied retention or DeleteRecords that this replica has not heard of. The log start
+	// offset of a writer that an operator has overruled does not count.
+	if !next.KeepLocal {
+		if err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdoptRemote(next.remote()) }); err != nil {
+			return err
+		}
+		if err := w.adoptStartOfEmpty(next); err != nil {
+			return err
+		}
+	}
+	return w.reconcile(next, rel.agreed.end)
+}
+
+// adoptStartOfEmpty raises the log start offset over remote records that the previous leader has deleted, if it has deleted
+// all of them. Such a manifest has no leader epoch left by which AdoptRemote could recognize this log, and the records
+// would be reported as lost. No local record is deleted on its word. After an unclean election it may be that of another
+// history, so the report is then right.
+func (w *worker) adoptStartOfEmpty(m *Manifest) error {
+	if m.End() > m.LogStart || w.unclean {
+		return nil
+	}
+	return w.replica.Update(w.role, func(l *log.Log) error {
+		v := l.View()
+		start, target := v.LogStartOffset, min(m.LogStart, v.LocalLogStartOffset, v.HighWatermark)
+		v.Release()
+		if target <= start {
+			return nil
+		}
+		return l.AdvanceLogStart(target, "the remote log's start")
+	})
+}
+
+// checkConflict fails if claiming m would remove uploaded records that nobody chose to give up.
+func (w *worker) checkConflict(m *Manifest, h history) error {
+	removed := h.unshared(m)
+	if removed.empty() || m.KeepLocal {
+		return nil
+	}
+	conflict := &ConflictError{From: removed.from, To: removed.to}
+	switch {
+	case h.restartedAfter(m):
+		// An unclean election accepts the loss of the latest records. This would be the loss of all.
+		conflict.cause = "a leader with an empty disk did not find the remote log, and restarted the log at 0"
+	case !w.unclean:
+		conflict.cause = "the leader accepted other records at these offsets, as happens when an old disk is started " +
+			"while the store is unreachable"
+	default:
+		return nil
+	}
+	return conflict
+}
+
+// reconcile commits next as a prefix of the leader's log, which agrees with it at most up to agreedEnd.
+func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
+	c, v, err := w.view()
+	if err != nil {
+		return err
+	}
+	defer v.Release()
+	h, before := historyOf(v), next.next()
+	h.end = max(min(h.end, agreedEnd), h.logStart)
+	removed, gap, err := next.reconcile(h, w.deletionDue(c), w.readPage)
+	if err != nil {
+		return err
+	}
+	cause := "the new leader's history differs"
+	if next.KeepLocal {
+		cause = "an operator chose the leader's records"
+	}
+	if !removed.empty() {
+		if cause, err = w.discard(next, before, removed, cause); err != nil {
+			return err
+		}
+	}
+	lost, err := w.fillGap(next, before, gap, c, v)
+	if err != nil {
+		return err
+	}
+	next.KeepLocal = false
+	if !removed.empty() || !gap.empty() {
+		if err := w.finishEntries(next, v); err != nil {
+			return err
+		}
+	}
+	if err := w.commit(next); err != nil {
+		return err
+	}
+	if !removed.empty() {
+		w.record(ledger.RemoteLogTruncated, removed, cause)
+	}
+	for _, d := range lost {
+		w.record(ledger.RemoteRecordsLost, offsetRange{d.From, d.To},
+			"the leader had deleted its copy, and the remote log lacks them")
+	}
+	if next.LogStart <= v.LogStartOffset {
+		return nil
+	}
+	err = w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("no earlier remote records") })
+	if err != nil {
+		w.owned = nil
+	}
+	return err
+}
+
+// discard keeps the objects that next has dropped from before for the grace period, by saving before as an object. It
+// returns the cause with the name of that object.
+func (w *worker) discard(next, before *Manifest, removed offsetRange, cause string) (string, error) {
+	name, err := w.put(removed.from, replacedSuffix, BodyOf(Encode(before)))
+	if err != nil {
+		return "", err
+	}
+	next.Pending = slices.Clone(before.Pending)
+	next.Discarded = append(next.Discarded, Discarded{
+		Object: name, From: removed.from, To: removed.to, Bytes: max(before.Size()-next.Size(), 0),
+		Time: w.m.o.Now().UnixMilli(), Cause: cause, Requested: !w.enabled,
+	})
+	return cause + "; the previous manifest is saved as " + w.m.bucket.Key(w.id, name), nil
+}
+
+// fillGap looks in the store for the offsets gap, which the leader no longer has locally and next does not reference.
+// An earlier leader may have discarded them, or the manifest may be older than the objects. It returns what is lost.
+func (w *worker) fillGap(next, before *Manifest, gap offsetRange, c log.Config, v *log.View) ([]Damage, error) {
+	if gap.empty() {
+		return nil, nil
+	}
+	if before.KeepLocal {
+		next.Pending = nil // the overruled writer has released objects that this log needs; the audit finds the others
+		next.Collected = 0
+	}
+	// An object that was cut at the start of the gap may have its records too, and no two entries can share it.
+	if n := len(next.Entries); n >= 2 && next.Entries[n-2].Partial && !next.Entries[n-2].Lost() {
+		gap.from = next.Entries[n-2].Start
+		next.Entries = append(next.Entries[:n-2], lostEntry(gap))
+	}
+	m := w.newMender(next, c, v)
+	if err := m.mend([]Damage{{From: gap.from, To: gap.to}}); err != nil {
+		return nil, err
+	}
+	if len(m.missing) == 0 {
+		return nil, nil
+	}
+	// Giving these up would lose records that the right store still has.
+	if last := m.missing[len(m.missing)-1]; last.To > before.MaxEnd {
+		return nil, &Damage{From: max(last.From, before.MaxEnd), To: last.To, Object: manifestName, Cause: fmt.Sprintf(
+			"they are only in the remote tier, but %s is an outdated copy that never had them; check "+
+				"remote.log.storage.url, or give them up with `stele tier repair %s --partition %d --end-offset %d`",
+			w.m.bucket.Key(w.id, manifestName), w.topic, w.id.Partition, last.To)}
+	}
+	if len(next.Pages) == 0 && len(next.Entries) == 1 && next.Entries[0].Lost() {
+		next.clear(gap.to, 0) // the log may as well start after them
+	}
+	return m.missing, nil
+}
+
+// finishEntries restores the invariants of next after entries were replaced.
+func (w *worker) finishEntries(next *Manifest, v *log.View) (err error) {
+	if n := len(next.Entries); n == 0 || !next.Entries[n-1].Partial {
+		next.Producers = nil
+	} else if next.End() >= v.LocalLogStartOffset {
+		if next.Producers, err = v.ProducersAt(next.End(), nil); err != nil {
+			return err
+		}
+	}
+	return next.paginate(w.put)
+}
+
+// dropPresumed starts the log at its first segment if it only presumed earlier remote records, and the remote log, which
+// never went beyond maxEnd, cannot have them.
+func (w *worker) dropPresumed(maxEnd int64) error {
+	return w.replica.Update(w.role, func(l *log.Log) error {
+		v := l.View()
+		defer v.Release()
+		if !v.PresumesRemote() || maxEnd >= v.LocalLogStartOffset {
+			return nil
+		}
+		return l.DropRemote("no earlier remote records")
+	})
+}
+
+// create writes the first manifest.
+func (w *worker) create() error {
+	if err := w.dropPresumed(0); err != nil {
+		return err
+	}
+	h, err := w.history()
+	if err != nil {
+		return err
+	}
+	if h.logStart < h.localStart {
+		return &Damage{From: h.logStart, To: h.localStart, Object: manifestName, Cause: fmt.Sprintf(
+			"they are only in the remote tier, but %s is missing, and so are their objects; check "+
+				"remote.log.storage.url, or give them up with DeleteRecords at offset %d",
+			w.m.bucket.Key(w.id, manifestName), h.localStart)}
+	}
+	return w.commit(&Manifest{
+		Owner: w.owner(), Sequence: 1, LogStart: h.logStart, MaxProducerID: -1, Collected: w.m.o.Now().UnixMilli(),
+		KeepBelowEpoch: w.role.LeaderEpoch,
+	})
+}
+
+// disable discards the remote log of a topic that is no longer tiered (KIP-950). The manifest stays, as a fence.
+func (w *worker) disable() error {
+	if w.role.Duty == Elected {
+		w.replica.Lead(w.role)
+		return nil
+	}
+	if !w.m.o.Active() {
+		return errInactive // the setting may be out of date
+	}
+	if w.owned == nil {
+		w.forgetManifest()
+	}
+	err := w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("remote storage was disabled") })
+	if err != nil || w.role.Duty != Leading {
+		return err
+	}
+	if w.owned != nil {
+		return w.collectGarbage()
+	}
+	return w.clearRemote()
+}
+
+// clearRemote claims the manifest and discards all its entries.
+func (w *worker) clearRemote() error {
+	if err := w.m.writable(w.ctx); err != nil {
+		return err
+	}
+	next, err := w.acquire()
+	if errors.Is(err, ErrNotFound) {
+		w.owned = &Manifest{Owner: w.owner(), Collected: never} // nothing to delete, now or later
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
+		return err
+	}
+	c, v, err := w.view()
+	if err != nil {
+		return err
+	}
+	defer v.Release()
+	before := next.next()
+	next.clear(v.LogStartOffset, w.deletionDue(c))
+	if removed := (offsetRange{before.LogStart, before.End()}); !removed.empty() {
+		if _, err := w.discard(next, before, removed, "remote storage was disabled"); err != nil {
+			return err
+		}
+	}
+	if next.KeepBelowEpoch > 0 {
+		next.KeepBelowEpoch, next.Collected = 0, 0
+	}
+	next.KeepLocal = false
+	return w.commit(next)
+}
+
+// unshared returns the offsets of m, from the log start offset on, whose records the log does not have.
+func (h history) unshared(m *Manifest) offsetRange {
+	common, _ := m.remote().CommonEnd(h.epochs, h.end)
+	return offsetRange{max(common, m.LogStart, h.logStart), m.End()}
+}
+
+// restartedAfter reports whether a leader started this log at offset 0 after the last record of m was written. An empty
+// leader does that only if it looked in another store. Once retention or DeleteRecords has removed the start of that
+// log, this no longer shows, nor matters: the remote records are older than the removed ones.
+func (h history) restartedAfter(m *Manifest) bool {
+	first, ok := h.epochs.Earliest()
+	last, _ := m.remote().Epochs.Latest()
+	agreed := *cmp.Or(m.AgreedEpoch, &last.Epoch)
+	return ok && first.StartOffset == 0 && first.Epoch > max(agreed, last.Epoch)
+}

@@ -1,0 +1,58 @@
+package tier
+
+import (
+	"context"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/quota"
+)
+
+// sleep waits for d, or returns the error of ctx.
+func sleep(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// slots limits concurrency.
+type slots chan struct{}
+
+func (s slots) acquire(ctx context.Context) error {
+	select {
+	case s <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s slots) release() { <-s }
+
+// byteQuota limits the average rate of transfers. A transfer starts when earlier ones are paid for, and then runs at
+// full speed. It is safe for concurrent use.
+type byteQuota struct {
+	mu     sync.Mutex
+	bucket quota.Bucket
+}
+
+// take charges n bytes and returns true, unless the quota of perSecond bytes is used up.
+func (q *byteQuota) take(n, perSecond int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if perSecond == math.MaxInt64 {
+		q.bucket = quota.Bucket{}
+		return true
+	}
+	if q.bucket.Refill(time.Now(), float64(perSecond), float64(perSecond)); q.bucket.Tokens() <= 0 {
+		return false
+	}
+	q.bucket.Take(float64(n))
+	return true
+}

@@ -1,0 +1,136 @@
+package tier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// localRetentionEnd returns the offset below which local segments breach local retention, and whether there are any.
+func (w *worker) localRetentionEnd() (end int64, due bool, err error) {
+	c := w.topicConfig()
+	if !c.Enabled {
+		return 0, false, context.Canceled // disabled during this round
+	}
+	err = w.replica.Update(w.role, func(l *log.Log) error {
+		end, err = l.LocalRetentionEnd(w.m.o.Now(), c.LocalRetentionMs, c.LocalRetentionBytes)
+		v := l.View()
+		defer v.Release()
+		due = end > v.LocalLogStartOffset
+		return err
+	})
+	return end, due, err
+}
+
+// offload deletes the local segments below end whose records the remote log of m has. It checks each one against the
+// store just before, because the manifest alone proves neither that the objects are there nor whose records they hold.
+func (w *worker) offload(m *Manifest, end int64) error {
+	for {
+		deleted, err := w.offloadOldest(m, end)
+		if err != nil || !deleted {
+			return err
+		}
+	}
+}
+
+func (w *worker) offloadOldest(m *Manifest, limit int64) (deleted bool, err error) {
+	if err := w.m.uploads.acquire(w.ctx); err != nil {
+		return false, err
+	}
+	defer w.m.uploads.release()
+	_, v, err := w.view()
+	if err != nil {
+		return false, err
+	}
+	defer v.Release()
+	segment := offsetRange{v.LocalLogStartOffset, v.SegmentEnd(v.LocalLogStartOffset)}
+	// Leader epochs that differ are normal until a new leader has claimed the manifest, and need no download to tell.
+	common, agrees := m.remote().CommonEnd(v.Epochs, v.HighWatermark)
+	uploaded := agrees && m.LogStart <= v.LogStartOffset && segment.to <= common
+	if segment.empty() || segment.to > limit || !uploaded {
+		return false, nil
+	}
+	// Another cluster could delete the objects at any time.
+	if err := w.m.writable(w.ctx); err != nil {
+		return false, err
+	}
+	disposal, err := w.verifySegment(comparison{w.ctx, w.m.bucket, w.id, m, v, true}, segment)
+	if err != nil {
+		return false, err
+	}
+	err = w.replica.Update(w.role, func(l *log.Log) error {
+		if !w.topicConfig().Enabled {
+			return context.Canceled // the remote log is about to be discarded
+		}
+		return l.Offload(v, segment.to, disposal)
+	})
+	return err == nil, err
+}
+
+// verifySegment compares a local segment with the remote log, and returns how it may be removed.
+func (w *worker) verifySegment(c comparison, segment offsetRange) (log.Disposal, error) {
+	disposal := log.Delete
+	for from := segment.from; ; {
+		err := c.run(from, segment.to)
+		damage, isDamage := errors.AsType[*Damage](err)
+		switch {
+		case isDamage && damage.Object == "" && w.role.Duty == Following:
+			// An unclean election or an operator gave these offsets up. Only a leader could upload them again, and waiting
+			// for that would fill the disk.
+			disposal, from = log.Discard, damage.To
+		case isDamage:
+			return disposal, fmt.Errorf("the local copy is kept, because the remote one is damaged: %w", err)
+		case inconclusive(err):
+			return disposal, w.localError(err)
+		default:
+			return disposal, err
+		}
+	}
+}
+
+// offloadOrMend applies local retention on a leader. It uploads again what the remote log turns out to lack.
+func (w *worker) offloadOrMend() error {
+	end, due, err := w.localRetentionEnd()
+	if err != nil || !due {
+		return err
+	}
+	for attempted := int64(-1); ; {
+		err := w.offload(w.owned, end)
+		damage, ok := errors.AsType[*Damage](err)
+		if !ok || damage.From <= attempted {
+			return err
+		}
+		attempted = damage.From
+		if err := w.mend(w.owned.next(), []Damage{*damage}); err != nil {
+			return err
+		}
+	}
+}
+
+// follow deletes the local segments that are due and uploaded. It reads the manifest only if there are any, or if the
+// log has lost the epochs of its remote records.
+func (w *worker) follow() error {
+	h, err := w.history()
+	if err != nil {
+		return err
+	}
+	end, due, err := w.localRetentionEnd()
+	if err != nil {
+		return err
+	}
+	_, epochsKnown := h.epochs.ForOffset(h.logStart)
+	epochsLost := !epochsKnown && h.logStart < h.localStart
+	if !due && !epochsLost {
+		return nil
+	}
+	m, err := w.refresh(w.ctx)
+	if errors.Is(err, ErrNotFound) {
+		w.forgetManifest()
+		return nil // the leader has not created it yet
+	} else if err != nil {
+		return err
+	}
+	return w.offload(m, end)
+}

@@ -1,0 +1,377 @@
+package tier
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// TopicConfig holds a topic's tiering settings, with the special values -1 and -2 resolved. A negative limit is no
+// limit. Total retention is in log.Config.
+type TopicConfig struct {
+	// Enabled is remote.storage.enable. While it is false, the remote records are deleted (KIP-950).
+	Enabled bool
+	// DeleteOnDisable is remote.log.delete.on.disable, and CopyDisabled is remote.log.copy.disable.
+	DeleteOnDisable, CopyDisabled         bool
+	LocalRetentionMs, LocalRetentionBytes int64
+	// CopyLagMs and CopyLagBytes delay the upload of a segment until it reaches either limit (KIP-1241).
+	CopyLagMs, CopyLagBytes int64
+}
+
+// Duty is what a replica does for the remote tier.
+type Duty int8
+
+// The duties of a replica.
+const (
+	Following Duty = iota // deletes local segments that are uploaded
+	Elected               // may lack uploaded records, and waits for Replica.Lead
+	Leading               // uploads segments and applies retention
+)
+
+// Role is a replica's duty in a leader epoch.
+type Role struct {
+	Duty        Duty
+	LeaderEpoch int32
+	// Unclean is set for an Elected replica that was not in the ISR.
+	Unclean bool
+}
+
+// ErrRoleChanged is returned by Replica.Update if the role is no longer current.
+var ErrRoleChanged = errors.New("the replica's role has changed")
+
+// Replica is the local replica of a Partition. Its methods are called with no lock of this package held.
+type Replica interface {
+	// State returns a consistent role, log configuration and view. The caller releases the view.
+	State() (Role, log.Config, *log.View)
+	// Update calls f with role changes blocked and returns its error, or returns ErrRoleChanged.
+	Update(role Role, f func(*log.Log) error) error
+	// Lead makes an Elected replica the leader, unless the role has changed.
+	Lead(role Role)
+	// Suspend makes a leader Elected again, unless the role has changed.
+	Suspend(role Role)
+	// Wake wakes the fetches that wait for a download.
+	Wake()
+}
+
+// Partition is the remote tier of one replica. It is safe for concurrent use.
+type Partition struct {
+	m       *Manager
+	id      kafka.TopicIDPartition
+	topic   string
+	replica Replica
+	cancel  context.CancelFunc
+	poked   chan struct{}
+
+	mu        sync.Mutex
+	config    TopicConfig
+	role      Role               // of the current round
+	interrupt context.CancelFunc // ends the current round
+	manifest  *Manifest          // the latest one seen, or nil
+	claimedIn int32              // the leader epoch in which this replica claimed manifest, or -1
+	reload    reloadState
+	failure   error    // of the last round
+	problem   *Problem // the conflict or damage that the rounds have met since the last successful one
+	suspects  []Damage // see suspect
+	// chunkEnds has the end offsets of recently finished chunks, which identify sequential readers.
+	chunkEnds [16]int64
+	nextEnd   int
+}
+
+// Add starts the background work for a replica. The caller must call Remove when the replica stops.
+func (m *Manager) Add(topic string, id kafka.TopicIDPartition, c TopicConfig, replica Replica) *Partition {
+	p := &Partition{
+		m: m, id: id, topic: topic, replica: replica, config: c, poked: make(chan struct{}, 1), claimedIn: -1,
+		interrupt: func() {},
+	}
+	var ctx context.Context
+	ctx, p.cancel = context.WithCancel(m.ctx)
+	m.mu.Lock()
+	m.partitions[p] = true
+	m.mu.Unlock()
+	m.spawn(func() { p.run(ctx) })
+	return p
+}
+
+// Remove stops the background work without waiting for it. It deletes nothing.
+func (p *Partition) Remove() {
+	p.cancel()
+	p.m.mu.Lock()
+	defer p.m.mu.Unlock()
+	delete(p.m.partitions, p)
+}
+
+// Poke starts a round now, or after the current one.
+func (p *Partition) Poke() {
+	select {
+	case p.poked <- struct{}{}:
+	default:
+	}
+}
+
+// SetRole abandons the work of any other role. Call it after Replica.State has begun to return role.
+func (p *Partition) SetRole(role Role) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if role != p.role {
+		p.interrupt()
+		p.Poke()
+	}
+}
+
+// Configure applies the topic's settings, and starts a round because its retention may have changed too.
+func (p *Partition) Configure(c TopicConfig) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c.Enabled != p.config.Enabled || c.CopyDisabled != p.config.CopyDisabled {
+		p.interrupt()
+	}
+	p.config = c
+	p.Poke()
+}
+
+func (p *Partition) topicConfig() TopicConfig {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.config
+}
+
+// worker is the state of a partition's goroutine.
+type worker struct {
+	*Partition
+	ctx     context.Context // of the current round
+	role    Role
+	enabled bool
+	// owned and version are the manifest that this leader committed last. owned is nil until it has claimed it, and
+	// after a write with an unknown outcome.
+	owned   *Manifest
+	version Version
+	// electedAt is when the replica began to wait as Elected.
+	electedAt time.Time
+	// fencedAt is when this leader first found a later owner in the manifest, or zero.
+	fencedAt time.Time
+	// incomplete is set while an Elected replica is known to lack uploaded records or their transaction markers.
+	incomplete bool
+	// unclean is set from an unclean election until the replica follows again.
+	unclean bool
+}
+
+// run performs rounds until ctx is done.
+func (p *Partition) run(ctx context.Context) {
+	w, task := &worker{Partition: p}, task{m: p.m}
+	defer task.stop()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.poked:
+		case <-timer.C:
+		}
+		err := w.round(ctx)
+		p.noteOutcome(err)
+		pause := task.finished(err, p.event())
+		switch {
+		case err == nil:
+			pause = p.m.o.Interval
+		case w.role.Duty == Elected:
+			pause = min(pause, time.Second) // the partition is unavailable meanwhile
+		}
+		timer.Reset(pause)
+	}
+}
+
+// round does the work that is due in the current role.
+func (w *worker) round(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// Until the role is known, every SetRole interrupts the round.
+	w.mu.Lock()
+	w.Partition.role, w.interrupt = Role{LeaderEpoch: -2}, cancel
+	enabled := w.config.Enabled
+	w.mu.Unlock()
+	role, _, v := w.replica.State()
+	v.Release()
+	w.mu.Lock()
+	w.Partition.role = role
+	w.mu.Unlock()
+	if role != w.role || enabled != w.enabled {
+		w.owned, w.fencedAt = nil, time.Time{}
+	}
+	if w.owned != nil && w.owned.Owner.Incarnation != w.m.Settings().Incarnation {
+		w.owned = nil // an operator has resolved a conflict
+	}
+	if role.Duty == Elected && w.role.Duty != Elected {
+		// Only Replica.Suspend ends a leadership within its epoch.
+		suspended := w.role.Duty == Leading && w.role.LeaderEpoch == role.LeaderEpoch
+		w.electedAt, w.incomplete = time.Now(), suspended
+	}
+	w.unclean = role.Unclean || w.unclean && role.Duty != Following
+	w.ctx, w.role, w.enabled = ctx, role, enabled
+	switch {
+	case !enabled:
+		return w.disable()
+	case role.Duty == Elected:
+		return w.takeOver()
+	case role.Duty == Leading:
+		return w.lead()
+	}
+	return errors.Join(w.follow(), w.recheckSuspects())
+}
+
+// forgetManifest drops a manifest that may describe deleted objects.
+func (p *Partition) forgetManifest() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.manifest = nil
+}
+
+// view returns the log, or ErrRoleChanged. The caller releases the view.
+func (w *worker) view() (log.Config, *log.View, error) {
+	role, c, v := w.replica.State()
+	if role != w.role {
+		v.Release()
+		return c, nil, ErrRoleChanged
+	}
+	return c, v, nil
+}
+
+// history returns the log's offsets and epochs.
+func (w *worker) history() (history, error) {
+	_, v, err := w.view()
+	if err != nil {
+		return history{}, err
+	}
+	defer v.Release()
+	return historyOf(v), nil
+}
+
+// refresh reads the manifest, restores the log's epochs from it if they are lost, and makes it available to readers.
+func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
+	p.mu.Lock()
+	before := p.manifest
+	p.mu.Unlock()
+	m, _, err := p.m.readManifest(ctx, p.id)
+	if err != nil {
+		return nil, err
+	}
+	role, _, v := p.replica.State()
+	v.Release()
+	if err := p.replica.Update(role, func(l *log.Log) error { return l.RestoreEpochs(m.remote()) }); err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// A concurrent commit may be newer.
+	if p.manifest == before || p.manifest == nil || m.Sequence > p.manifest.Sequence {
+		p.manifest = m
+	}
+	return m, nil
+}
+
+func (m *Manager) readManifest(ctx context.Context, id kafka.TopicIDPartition) (*Manifest, Version, error) {
+	type result struct {
+		manifest *Manifest
+		version  Version
+	}
+	r, err := manifestRequest(ctx, m, func() (r result, err error) {
+		r.manifest, r.version, err = m.bucket.Manifest(ctx, id)
+		return r, err
+	})
+	return r.manifest, r.version, err
+}
+
+// manifestRequest runs f in a request slot, and waits for it until ctx is done. A system call on a hung mount ignores
+// ctx, and must not keep an elected replica from leading. The slots bound the number of abandoned calls.
+func manifestRequest[T any](ctx context.Context, m *Manager, f func() (T, error)) (none T, _ error) {
+	if m.requests.acquire(ctx) == nil {
+		var value T
+		done := make(chan error, 1)
+		if !m.spawn(func() {
+			defer m.requests.release()
+			var err error
+			value, err = f()
+			done <- err
+		}) {
+			m.requests.release()
+			return none, m.ctx.Err()
+		}
+		select {
+		case err := <-done:
+			return value, err
+		case <-ctx.Done():
+		}
+	}
+	return none, timedOut(ctx)
+}
+
+// timedOut returns the error of a wait for the store that ctx has ended.
+func timedOut(ctx context.Context) error {
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return errTimeout
+	}
+	return ctx.Err()
+}
+
+// event returns an event about the partition, without a reason.
+func (p *Partition) event() ledger.Entry {
+	return ledger.Entry{Topic: p.topic, Partition: &p.id.Partition}
+}
+
+// record reports an event about the offsets r.
+func (p *Partition) record(reason ledger.Reason, r offsetRange, cause string) {
+	e := p.event()
+	e.Reason, e.Cause, e.Info = reason, cause, ledger.TierInfo{From: r.from, To: r.to}
+	ledger.Record(p.m.o.Logger, e)
+}
+
+// claimed returns the manifest if this replica has claimed it in leaderEpoch, and otherwise nil.
+func (p *Partition) claimed(leaderEpoch int32) *Manifest {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.claimedIn != leaderEpoch || p.manifest == nil || p.manifest.Owner.LeaderEpoch != leaderEpoch {
+		return nil
+	}
+	return p.manifest
+}
+
+// HighestRemote returns the last uploaded offset. It is -1 if there is none, or if this replica has not claimed the
+// manifest in leaderEpoch.
+func (p *Partition) HighestRemote(leaderEpoch int32) int64 {
+	if m := p.claimed(leaderEpoch); m != nil && m.End() > m.LogStart {
+		return m.End() - 1
+	}
+	return -1
+}
+
+// Status is a leader's progress. It is zero on a follower.
+type Status struct {
+	// RemoteBytes is the size of the uploaded batches.
+	RemoteBytes int64
+	// LagBytes and LagSegments count the sealed segments that are not known to be uploaded.
+	LagBytes, LagSegments int64
+}
+
+// Status returns the current status.
+func (p *Partition) Status() (s Status) {
+	role, _, v := p.replica.State()
+	defer v.Release()
+	if role.Duty != Leading || !p.topicConfig().Enabled {
+		return s
+	}
+	from := v.LocalLogStartOffset
+	if m := p.claimed(role.LeaderEpoch); m != nil {
+		from, s.RemoteBytes = max(from, m.End()), m.Size()
+	}
+	if segments, err := v.SegmentsFrom(from); err == nil {
+		for _, sealed := range segments[:len(segments)-1] {
+			s.LagBytes, s.LagSegments = s.LagBytes+sealed.Size, s.LagSegments+1
+		}
+	}
+	return s
+}

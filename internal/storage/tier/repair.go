@@ -1,0 +1,202 @@
+package tier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/producer"
+)
+
+// RepairAdvice tells an operator what to do about a partition whose manifest or objects are missing or corrupt.
+func RepairAdvice(topic string, partition int32) string {
+	return fmt.Sprintf("put the object back, or run `stele tier repair %s --partition %d`, which gives up only what "+
+		"no other object has", topic, partition)
+}
+
+// CheckUnused is for a partition without a readable manifest. It returns the highest leader epoch of its segment
+// objects, and ErrNotFound if one starts at or above offset: a manifest precedes the first upload, so it was lost.
+func (b Bucket) CheckUnused(ctx context.Context, p kafka.TopicIDPartition, offset int64) (lastEpoch int32, err error) {
+	listed, err := b.list(ctx, p)
+	if err != nil {
+		return 0, err
+	}
+	for _, s := range listed.segments() {
+		lastEpoch = max(lastEpoch, s.uploader)
+		if s.start >= offset {
+			err = fmt.Errorf("the partition has segment objects, but %s is missing (%w)", b.Key(p, manifestName),
+				ErrNotFound)
+		}
+	}
+	return lastEpoch, err
+}
+
+// Range is the offsets [From, To).
+type Range struct {
+	From int64 `json:"from"`
+	To   int64 `json:"to"`
+}
+
+// appendRange adds r to sorted ranges, and joins it with the last one if they touch.
+func appendRange(ranges []Range, r offsetRange) []Range {
+	if n := len(ranges); n > 0 && ranges[n-1].To == r.from {
+		ranges[n-1].To = r.to
+		return ranges
+	}
+	return append(ranges, Range{r.from, r.to})
+}
+
+// Repaired is the result of Bucket.Repair.
+type Repaired struct {
+	// Manifest is set if the manifest was missing, corrupt or outdated, and was rebuilt from the segment objects.
+	Manifest bool `json:"manifestRebuilt"`
+	// Recovered has the offsets that were found in objects that the manifest did not lead to.
+	Recovered []Range `json:"recovered"`
+	// GivenUp has the offsets that no object has. Consumers skip them, and they are not reused.
+	GivenUp []Range `json:"givenUp"`
+}
+
+// RepairOptions configure Bucket.Repair.
+type RepairOptions struct {
+	// Data downloads all records, to find corrupt ones that no broker has read yet.
+	Data bool
+	// EndOffset, if it is beyond the last object, gives up the offsets up to it. The store cannot show that they are
+	// missing; a leader that had uploaded them reports it.
+	EndOffset int64
+	// DryRun writes nothing.
+	DryRun bool
+	// Progress is called with the size of each object that was checked. It must not be nil.
+	Progress func(bytes int64)
+}
+
+// Repair makes a damaged remote log readable again, from its objects alone. It rebuilds the manifest and its pages, and
+// gives up the records of each object that is missing or corrupt, unless another object has them. It deletes nothing,
+// and exempts the existing objects from the orphan check. It returns ErrConflict if a leader changed the manifest
+// meanwhile.
+func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, o RepairOptions) (Repaired, error) {
+	result := Repaired{Recovered: []Range{}, GivenUp: []Range{}}
+	m, version, listed, err := b.manifestToRepair(ctx, p, &result)
+	if err != nil {
+		return result, err
+	}
+	damage, _, err := b.findDamage(ctx, p, m, listed, o.Data, o.Progress)
+	missingEnd := offsetRange{max(m.MaxEnd, m.End()), o.EndOffset}
+	if err != nil || (len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest && missingEnd.empty()) {
+		return result, err
+	}
+	put := func(start int64, suffix string, body Body) (string, error) {
+		name := objectName(start, max(m.Owner.LeaderEpoch, 0), suffix)
+		if o.DryRun {
+			return name, nil
+		}
+		return name, b.Store.Put(ctx, b.Key(p, name), body)
+	}
+	mender := &mender{ctx: ctx, bucket: b, id: p, next: m, epochs: m.remote().Epochs, put: put, giveUp: true}
+	if err := mender.mend(damage); err != nil {
+		return result, err
+	}
+	for _, r := range mender.restored {
+		result.Recovered = appendRange(result.Recovered, r)
+	}
+	for _, d := range mender.missing {
+		result.GivenUp = appendRange(result.GivenUp, offsetRange{d.From, d.To})
+	}
+	if !missingEnd.empty() {
+		// The leader, which knows their epochs, marks them as lost once the manifest admits to having had them.
+		m.MaxEnd, result.GivenUp = missingEnd.to, appendRange(result.GivenUp, missingEnd)
+	}
+	if o.DryRun {
+		return result, nil
+	}
+	if err := b.keepLastProducers(ctx, p, m); err != nil {
+		return result, err
+	}
+	if err := m.paginate(put); err != nil {
+		return result, err
+	}
+	m.Damaged, m.KeepBelowEpoch = nil, max(m.KeepBelowEpoch, m.Owner.LeaderEpoch+1)
+	if err := m.check(); err != nil {
+		return result, fmt.Errorf("refusing to write an invalid manifest: %w", err)
+	}
+	_, err = b.Write(ctx, b.Key(p, manifestName), m, version)
+	return result, err
+}
+
+// manifestToRepair returns a copy of the manifest that covers all objects, and the version that it replaces.
+func (b Bucket) manifestToRepair(
+	ctx context.Context, p kafka.TopicIDPartition, result *Repaired,
+) (m *Manifest, version Version, listed listing, err error) {
+	m, version, readErr := b.Manifest(ctx, p)
+	if readErr != nil && !damaged(readErr) {
+		return nil, Absent, nil, readErr
+	}
+	if listed, err = b.list(ctx, p); err != nil {
+		return nil, Absent, nil, err
+	}
+	if readErr != nil {
+		result.Manifest = true
+		if m, err = b.rebuildManifest(ctx, p, listed, -1); err == nil {
+			m.reserveUnreadableEnd(listed)
+		}
+		return m, version, listed, err
+	}
+	m = m.next()
+	if len(m.unreferencedTail(listed)) == 0 {
+		return m, version, listed, nil
+	}
+	result.Manifest, err = b.extendByLaterObjects(ctx, p, m, listed)
+	return m, version, listed, err
+}
+
+// reserveUnreadableEnd extends a rebuilt manifest over a last object whose trailer is damaged, so that its offsets are
+// not reused. Its end is unknown, but no segment spans more than 2^31 offsets.
+func (m *Manifest) reserveUnreadableEnd(listed listing) {
+	segments := listed.segments()
+	if n := len(segments); n > 0 && segments[n-1].start >= m.End() && segments[n-1].uploader == m.Owner.LeaderEpoch {
+		m.extend([]foundObject{{Entry: lostEntry(offsetRange{m.End(), segments[n-1].start + math.MaxInt32 + 1})}})
+	}
+}
+
+// keepLastProducers gives a manifest whose last entry was given up the producer state of the last complete object.
+func (b Bucket) keepLastProducers(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) error {
+	if n := len(m.Entries); n == 0 || !m.Entries[n-1].Partial || m.Producers != nil {
+		return nil
+	}
+	m.Producers = producer.FormatSnapshot(&producer.Table{})
+	for _, e := range slices.Backward(m.Entries) {
+		if e.Partial {
+			continue
+		}
+		t, err := b.Trailer(ctx, p, e)
+		if err == nil {
+			m.Producers = t.Producers
+		}
+		return err
+	}
+	return nil
+}
+
+// KeepLocal lets the partition's leader replace the remote records that it does not have, as an operator's decision of
+// a conflict. The replaced objects are kept for the grace period. incarnation is that of the cluster whose records
+// stay; a manifest of an earlier one is taken from its owner. A partition without a readable manifest needs no decision.
+func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, incarnation int64) error {
+	for {
+		m, version, err := b.Manifest(ctx, p)
+		if damaged(err) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		m = m.next()
+		m.KeepLocal = true
+		if m.Owner.Incarnation < incarnation {
+			m.Owner = Owner{Incarnation: incarnation, LeaderEpoch: -1}
+		}
+		if _, err := b.Write(ctx, b.Key(p, manifestName), m, version); !errors.Is(err, ErrConflict) {
+			return err
+		}
+	}
+}

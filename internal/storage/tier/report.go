@@ -1,0 +1,192 @@
+package tier
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// PartitionReport is a leader's view of a tiered partition, for operators. See wire.TierPartition for the fields.
+type PartitionReport struct {
+	Topic                                          string
+	Partition                                      int32
+	LogStart, RemoteEnd, LocalStart, HighWatermark int64
+	RemoteBytes, LagBytes, LagSegments             int64
+	OldestPending                                  int64
+	Error                                          string
+}
+
+// Report describes the tiered partitions of the selected topics that this broker leads or is about to lead, in no
+// order. It sends no request to the store.
+func (m *Manager) Report(selected func(topic string) bool) (all []PartitionReport) {
+	for _, p := range m.allPartitions() {
+		if !p.topicConfig().Enabled || !selected(p.topic) {
+			continue
+		}
+		if report, leads := p.report(); leads {
+			all = append(all, report)
+		}
+	}
+	return all
+}
+
+func (p *Partition) report() (r PartitionReport, leads bool) {
+	status := p.Status()
+	role, _, v := p.replica.State()
+	defer v.Release()
+	if role.Duty == Following {
+		return r, false
+	}
+	r = PartitionReport{
+		Topic: p.topic, Partition: p.id.Partition, LogStart: v.LogStartOffset, RemoteEnd: -1,
+		LocalStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark, RemoteBytes: status.RemoteBytes,
+		LagBytes: status.LagBytes, LagSegments: status.LagSegments, OldestPending: -1,
+	}
+	if m := p.claimed(role.LeaderEpoch); m != nil {
+		r.RemoteEnd = max(m.End(), r.LogStart)
+		r.OldestPending = v.TimestampAt(max(r.RemoteEnd, r.LocalStart))
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.failure != nil {
+		r.Error = p.failure.Error()
+	}
+	return r, true
+}
+
+// interrupted reports whether err only postpones a task, as is normal during a leader change.
+func interrupted(err error) bool {
+	return errors.Is(err, context.Canceled) || errors.Is(err, ErrRoleChanged) || errors.Is(err, log.ErrClosed) ||
+		errors.Is(err, errInactive) || errors.Is(err, ErrConflict) || errors.Is(err, errNewWriter) ||
+		errors.Is(err, log.ErrTruncated)
+}
+
+// Problem is a range of a remote log that needs an operator. See wire.TierProblem for the fields.
+type Problem struct {
+	Topic     string
+	Partition int32
+	Conflict  bool
+	From, To  int64
+	LocalCopy bool
+	Detail    string
+}
+
+// noteOutcome keeps the result of a round for Report and Problems. A problem stays until a round succeeds, because one
+// that fails earlier, as in an outage, shows nothing about it.
+func (p *Partition) noteOutcome(err error) {
+	if interrupted(err) {
+		return
+	}
+	var found *Problem
+	reason := ledger.RemoteLogConflict
+	if conflict, ok := errors.AsType[*ConflictError](err); ok {
+		found = &Problem{Conflict: true, From: conflict.From, To: conflict.To, Detail: conflict.Error()}
+	} else if damage, ok := errors.AsType[*Damage](err); ok {
+		found, reason = &Problem{From: damage.From, To: damage.To, Detail: damage.Cause}, ledger.RemoteObjectDamaged
+	}
+	p.mu.Lock()
+	before := p.problem
+	p.failure = err
+	if found != nil || err == nil {
+		p.problem = found
+	}
+	p.mu.Unlock()
+	isNew := found != nil && (before == nil || before.Conflict != found.Conflict || before.From != found.From)
+	if isNew {
+		p.record(reason, offsetRange{found.From, found.To}, found.Detail)
+	}
+}
+
+// problems returns the partition's conflict and damage, as far as this replica knows them.
+func (p *Partition) problems() (all []Problem) {
+	role, _, v := p.replica.State()
+	defer v.Release()
+	if m := p.claimed(role.LeaderEpoch); m != nil && role.Duty == Leading {
+		for _, d := range m.Damaged {
+			all = append(all, Problem{From: max(d.From, m.LogStart), To: d.To, Detail: d.Cause})
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.problem != nil && !slices.ContainsFunc(all, func(other Problem) bool { return other.To == p.problem.To }) {
+		all = append(all, *p.problem)
+	}
+	for i := range all {
+		all[i].Topic, all[i].Partition = p.topic, p.id.Partition
+		all[i].LocalCopy = v.LocalLogStartOffset < all[i].To && all[i].From < v.EndOffset
+	}
+	return all
+}
+
+// Problems returns the conflicts and the damage that the replicas of the selected topics have found, in no order. It
+// sends no request to the store.
+func (m *Manager) Problems(selected func(topic string) bool) (all []Problem) {
+	for _, p := range m.allPartitions() {
+		if p.topicConfig().Enabled && selected(p.topic) {
+			all = append(all, p.problems()...)
+		}
+	}
+	return all
+}
+
+// SecondWriter describes another cluster with this one's ID that has written to the store or has tried to, or returns
+// "". fenced reports that this broker may not write because of it.
+func (m *Manager) SecondWriter() (description string, fenced bool) {
+	check := m.admission.current()
+	if check.incarnation != m.Settings().Incarnation {
+		return "", false
+	}
+	return check.conflict(), check.verdict != nil
+}
+
+// Discarded returns the remote records that are kept for the grace period: those of deleted topics, with partition -1,
+// and those that were removed from the partitions that this broker leads. Dir is a key or a prefix in the store.
+func (m *Manager) Discarded() []log.Discarded {
+	m.mu.Lock()
+	all := slices.Clone(m.kept)
+	m.mu.Unlock()
+	for _, p := range m.allPartitions() {
+		role, _, v := p.replica.State()
+		v.Release()
+		claimed := p.claimed(role.LeaderEpoch)
+		if claimed == nil {
+			continue
+		}
+		for _, d := range claimed.Discarded {
+			all = append(all, log.Discarded{
+				Topic: p.topic, Partition: p.id.Partition, From: d.From, To: d.To, Bytes: d.Bytes, Time: d.Time,
+				Cause: d.Cause, Requested: d.Requested, Dir: m.bucket.Key(p.id, d.Object),
+			})
+		}
+	}
+	return all
+}
+
+func (m *Manager) allPartitions() []*Partition {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Keys(m.partitions))
+}
+
+// Health returns when this broker last completed its part of the cluster snapshot (Unix ms, or -1), and why the probe
+// or the last snapshot failed, if one did.
+func (m *Manager) Health() (snapshot int64, failure string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if snapshot = -1; !m.snapshotAt.IsZero() {
+		snapshot = m.snapshotAt.UnixMilli()
+	}
+	for _, err := range [...]error{m.probeErr, m.snapshotErr} {
+		if err != nil {
+			return snapshot, err.Error()
+		}
+	}
+	return snapshot, ""
+}
+
+// WithDeadlines returns a Store whose requests time out like those of a broker.
+func WithDeadlines(store Store) Store { return &meter{store: store} }

@@ -1,0 +1,132 @@
+package tier
+
+import (
+	"encoding/binary"
+	"hash"
+	"hash/crc32"
+	"io"
+	"sort"
+
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// A segment object is the segment's batches, unchanged, then the encoded Trailer, then the trailer's size in 8 bytes,
+// so that the object can be read without its manifest.
+
+// chunkSize is the size at which a chunk is closed. It trades the number of reads against the latency of the first.
+const chunkSize = 4 << 20
+
+// footerSize is the number of bytes after the trailer.
+const footerSize = 8
+
+// Trailer has everything needed to read a segment object and to continue the log at its end.
+type Trailer struct {
+	// Start and End are the offsets [Start, End) that were uploaded.
+	Start  int64         `json:"start"`
+	End    int64         `json:"end"`
+	Chunks []Chunk       `json:"chunks"`
+	Epochs []epoch.Entry `json:"epochs"`
+	// Aborted has every aborted transaction that overlaps the object, even if its marker is in a later segment. Any
+	// other transaction in the object was committed.
+	Aborted []AbortedTxn `json:"aborted,omitempty"`
+	// Producers is the producer snapshot at End, in Kafka's format.
+	Producers []byte `json:"producers"`
+	// Compacted is set if the log was compacted before it was tiered. Other replicas may then have more records.
+	Compacted bool `json:"compacted,omitempty"`
+}
+
+// Chunk is a run of whole batches with the offsets [Start, End): the unit of download.
+type Chunk struct {
+	Position     int64 `json:"position"`
+	Size         int64 `json:"size"`
+	Start        int64 `json:"start"`
+	End          int64 `json:"end"`
+	MaxTimestamp int64 `json:"maxTimestamp"`
+	// CRC32C also covers the base offsets and leader epochs, which the batches' own checksums omit.
+	CRC32C uint32 `json:"crc32c"`
+	// Digest is the log.Digest of the batches. Earlier releases wrote none.
+	Digest string `json:"digest,omitempty"`
+}
+
+// AbortedTxn is an aborted transaction. Last is the offset of its marker.
+type AbortedTxn struct {
+	ProducerID int64 `json:"producerId"`
+	First      int64 `json:"first"`
+	Last       int64 `json:"last"`
+}
+
+// chunksFrom returns the chunks that end above offset.
+func (t *Trailer) chunksFrom(offset int64) []Chunk {
+	return t.Chunks[sort.Search(len(t.Chunks), func(i int) bool { return t.Chunks[i].End > offset }):]
+}
+
+func newChecksum() hash.Hash32 { return crc32.New(castagnoli) }
+
+// segmentObject is a segment that is ready for upload.
+type segmentObject struct {
+	body          Body
+	entry         Entry // without Object and Uploaded
+	maxProducerID int64
+}
+
+// buildSegment reads s once to validate its batches and build the trailer.
+func buildSegment(s *log.Sealed) (*segmentObject, error) {
+	t := Trailer{
+		Start: s.Start, End: s.End, Epochs: s.Epochs.Range(s.Start, s.End).Entries(), Producers: s.Producers,
+		Compacted: s.Compacted,
+	}
+	var digests []log.Digest // by chunk
+	for _, a := range s.Aborted {
+		t.Aborted = append(t.Aborted, AbortedTxn{a.ProducerID, a.FirstOffset, a.LastOffset})
+	}
+	o := &segmentObject{entry: Entry{Start: s.Start, End: s.End, MaxTimestamp: -1}, maxProducerID: -1}
+	err := s.Scan(func(b record.Batch) {
+		if n := len(t.Chunks); n == 0 || t.Chunks[n-1].Size >= chunkSize {
+			t.Chunks = append(t.Chunks, Chunk{Position: o.entry.Size, Start: b.BaseOffset(), MaxTimestamp: -1})
+			digests = append(digests, log.Digest{})
+		}
+		digests[len(digests)-1].Add(b)
+		c := &t.Chunks[len(t.Chunks)-1]
+		c.Size, c.End, c.MaxTimestamp = c.Size+int64(len(b)), b.NextOffset(), max(c.MaxTimestamp, b.MaxTimestamp())
+		c.CRC32C, o.body.CRC32C = crc32.Update(c.CRC32C, castagnoli, b), crc32.Update(o.body.CRC32C, castagnoli, b)
+		o.entry.Size, o.entry.MaxTimestamp = c.Position+c.Size, max(o.entry.MaxTimestamp, c.MaxTimestamp)
+		o.maxProducerID = max(o.maxProducerID, b.ProducerID())
+	})
+	if err != nil {
+		return nil, err
+	}
+	for i := range t.Chunks {
+		t.Chunks[i].Digest = digests[i].String()
+	}
+	tail := Encode(t)
+	o.entry.TrailerSize = int64(len(tail))
+	tail = binary.BigEndian.AppendUint64(tail, uint64(len(tail)))
+	o.body.ReaderAt, o.body.Size = joined{s.Batches, tail}, o.entry.Size+int64(len(tail))
+	o.body.CRC32C = crc32.Update(o.body.CRC32C, castagnoli, tail)
+	return o, nil
+}
+
+// joined reads head followed by tail.
+type joined struct {
+	head *io.SectionReader
+	tail []byte
+}
+
+// ReadAt implements io.ReaderAt.
+func (j joined) ReadAt(p []byte, at int64) (n int, err error) {
+	if left := j.head.Size() - at; left > 0 {
+		want := int(min(int64(len(p)), left))
+		if n, err = j.head.ReadAt(p[:want], at); n < want {
+			return n, err
+		}
+	}
+	if from := at + int64(n) - j.head.Size(); from >= 0 && from < int64(len(j.tail)) {
+		n += copy(p[n:], j.tail[from:])
+	}
+	if n < len(p) {
+		return n, io.EOF
+	}
+	return n, nil
+}

@@ -1,0 +1,314 @@
+package tier
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// storedDefinition is the definition of a topic that this broker last saw in the store.
+type storedDefinition struct {
+	lock slots // serializes the topic's partitions, so that only one writes
+	TopicDefinition
+}
+
+// sameAs ignores the metadata offset. The replication factor varies during a reassignment, so it is ignored too.
+func (t *TopicDefinition) sameAs(o *TopicDefinition) bool {
+	return t.Name == o.Name && t.Partitions == o.Partitions && t.Incarnation == o.Incarnation &&
+		t.Defaults == o.Defaults && maps.Equal(t.Configs, o.Configs)
+}
+
+// defineTopic stores the current definition of a topic, unless the store has the same or a newer one.
+func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
+	m.mu.Lock()
+	img := m.image.Load()
+	topic, ok := img.TopicByID(id)
+	stored := m.definitions[id]
+	if ok && stored == nil {
+		stored = &storedDefinition{lock: make(slots, 1)}
+		m.definitions[id] = stored
+	}
+	m.mu.Unlock()
+	if !ok {
+		return ErrRoleChanged
+	}
+	if err := stored.lock.acquire(ctx); err != nil {
+		return err
+	}
+	defer stored.lock.release()
+	want := TopicDefinition{
+		ID: id, Name: topic.Name, Partitions: int32(topic.NumPartitions()), Incarnation: m.Settings().Incarnation,
+		Configs:        img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name}),
+		MetadataOffset: img.Offset(), Defaults: m.Settings().Retention,
+	}
+	if stored.sameAs(&want) {
+		return nil
+	}
+	if first, ok := topic.Partition(0); ok {
+		want.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
+	}
+	for key := m.bucket.ClusterKey(topicsPrefix + id.String()); ; {
+		var have TopicDefinition
+		version, err := m.bucket.Read(ctx, key, &have)
+		if err != nil && !damaged(err) {
+			return err
+		}
+		older := cmp.Or(cmp.Compare(have.Incarnation, want.Incarnation),
+			cmp.Compare(have.MetadataOffset, want.MetadataOffset)) < 0
+		if err != nil || (older && !have.sameAs(&want)) {
+			if _, err = m.bucket.Write(ctx, key, want, version); errors.Is(err, ErrConflict) {
+				continue
+			} else if err != nil {
+				return err
+			}
+		}
+		stored.TopicDefinition = want
+		return nil
+	}
+}
+
+// forgetDefinition makes the next defineTopic read the store.
+func (m *Manager) forgetDefinition(id kafka.UUID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.definitions, id)
+}
+
+// A topic's objects are deleted only after a broker has seen the topic disappear from its metadata. Absence from the
+// metadata is not enough: a cluster that lost all its disks has no topics, and must leave the store intact. The broker
+// writes a marker, and the objects stay until the grace period that starts with it has ended.
+
+// deletedSuffix marks the file that remembers a deleted topic across a restart while the store is down.
+const deletedSuffix = ".deleted-topic"
+
+// topicDeleted queues the deletion of a topic's objects. Every broker does, so that any one can finish it.
+func (m *Manager) topicDeleted(id kafka.UUID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.definitions, id)
+	m.deletions[id] = false
+	m.wakeDeletions()
+}
+
+func (m *Manager) wakeDeletions() {
+	select {
+	case m.deleted <- struct{}{}:
+	default:
+	}
+}
+
+func (m *Manager) deletedFile(id kafka.UUID) string {
+	return filepath.Join(m.o.Dir, id.String()+deletedSuffix)
+}
+
+// deleteTopics deletes the objects of deleted topics until Close.
+func (m *Manager) deleteTopics() {
+	entries, _ := m.o.FS.ReadDir(m.o.Dir) // usually missing
+	for _, e := range entries {
+		if name, ok := strings.CutSuffix(e.Name(), deletedSuffix); ok {
+			if id, err := kafka.ParseUUID(name); err == nil {
+				m.topicDeleted(id)
+			}
+		}
+	}
+	defer m.rememberDeletions()
+	task := task{m: m}
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-m.ctx.Done():
+			return
+		case <-m.deleted:
+		case <-timer.C:
+		}
+		wait, err := m.purgeDeleted(m.rememberDeletions())
+		if pause := task.finished(err, ledger.Entry{}); err != nil {
+			timer.Reset(pause)
+		} else {
+			timer.Reset(wait)
+		}
+	}
+}
+
+// rememberDeletions returns the queued deletions and records the new ones on disk. That is best effort: at worst the
+// objects stay in the store.
+func (m *Manager) rememberDeletions() map[kafka.UUID]bool {
+	m.mu.Lock()
+	queued := maps.Clone(m.deletions)
+	for id := range m.deletions {
+		m.deletions[id] = true
+	}
+	m.mu.Unlock()
+	for id, recorded := range queued {
+		if !recorded && m.o.FS.MkdirAll(m.o.Dir, 0o755) == nil {
+			_ = vfs.WriteFileAtomic(m.o.FS, m.deletedFile(id), nil)
+		}
+	}
+	return queued
+}
+
+// purgeDeleted marks the queued topics as deleted in the store, then removes the objects of every marked topic whose
+// grace period has ended. It returns how long to wait before the next call.
+func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, err error) {
+	ctx := m.ctx
+	if !m.o.Active() {
+		return 0, errInactive
+	}
+	for id := range queued {
+		if err := m.markDeleted(ctx, id); err != nil {
+			return 0, err
+		}
+		if err := m.o.FS.Remove(m.deletedFile(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			m.o.Logger.Warn("failed to remove the record of a deleted topic", "topicId", id, "error", err)
+		}
+		m.mu.Lock()
+		delete(m.deletions, id)
+		m.mu.Unlock()
+	}
+	marked, err := m.bucket.topicIDs(ctx, deletedPrefix)
+	if err != nil {
+		return 0, err
+	}
+	wait = m.o.OrphanInterval
+	var kept []log.Discarded
+	for _, id := range marked {
+		waiting, failure := m.applyMarker(ctx, id)
+		err = errors.Join(err, failure)
+		if waiting == nil {
+			continue
+		}
+		left := m.Settings().Grace.End(waiting.Time) - m.o.Now().UnixMilli()
+		wait = min(wait, saturate.Millis(max(left, 1)))
+		kept = append(kept, log.Discarded{
+			Topic: waiting.Name, Partition: -1, Bytes: -1, Time: waiting.Time, Cause: "the topic was deleted",
+			Requested: true, Dir: m.bucket.TopicPrefix(id),
+		})
+	}
+	m.mu.Lock()
+	m.kept = kept
+	m.mu.Unlock()
+	return wait, err
+}
+
+// applyMarker removes the objects of a marked topic if that is due. Until they are gone, it returns the marker.
+func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (*deletionMarker, error) {
+	key, marker := m.bucket.ClusterKey(deletedPrefix+id.String()), &deletionMarker{}
+	version, err := m.bucket.Read(ctx, key, marker)
+	if errors.Is(err, ErrCorrupt) { // the time of the deletion is lost, so the grace period starts again
+		marker = m.newMarker(id.String())
+		if err = m.writable(ctx); err == nil {
+			_, err = m.bucket.Write(ctx, key, marker, version)
+		}
+	}
+	if errors.Is(err, ErrNotFound) {
+		return nil, nil // another broker has finished
+	} else if err != nil {
+		return nil, err
+	}
+	img := m.image.Load()
+	if _, exists := img.TopicByID(id); exists {
+		return nil, m.dropForeignMarker(ctx, key, marker, img)
+	}
+	if m.o.Now().UnixMilli() < m.Settings().Grace.End(marker.Time) {
+		return marker, nil
+	}
+	if err = m.mayDelete(ctx); err == nil {
+		err = m.purge(ctx, id)
+	}
+	if err != nil {
+		return marker, err
+	}
+	return nil, nil
+}
+
+// dropForeignMarker removes the marker of a topic that exists in img, unless img may only be lagging. A copy of this
+// cluster wrote it, or this cluster before it was restored from a backup. A restore would otherwise leave the topic out.
+func (m *Manager) dropForeignMarker(ctx context.Context, key string, marker *deletionMarker, img *metadata.Image) error {
+	ofEarlierIncarnation := marker.Incarnation < m.Settings().Incarnation
+	caughtUp := marker.MetadataOffset > 0 && marker.MetadataOffset <= img.Offset()
+	if !ofEarlierIncarnation && !caughtUp {
+		return nil
+	}
+	if err := m.writable(ctx); err != nil {
+		return err
+	}
+	return m.bucket.deleteKeys(ctx, []string{key})
+}
+
+func (m *Manager) newMarker(name string) *deletionMarker {
+	return &deletionMarker{
+		Incarnation: m.Settings().Incarnation, MetadataOffset: m.image.Load().Offset(), Time: m.o.Now().UnixMilli(),
+		Name: name,
+	}
+}
+
+// markDeleted writes a topic's deletion marker if the topic has anything in the store.
+func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
+	if _, restored := m.image.Load().TopicByID(id); restored {
+		return nil
+	}
+	definition := TopicDefinition{Name: id.String()}
+	_, err := m.bucket.Read(ctx, m.bucket.ClusterKey(topicsPrefix+id.String()), &definition)
+	if damaged(err) {
+		// Another broker may have finished before this one's last upload arrived.
+		found := errors.New("found")
+		if err = m.bucket.Store.List(ctx, m.bucket.TopicPrefix(id), func(Object) error { return found }); err == nil {
+			return nil
+		} else if errors.Is(err, found) {
+			err = nil
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("look up deleted topic %s: %w", id, err)
+	}
+	if err := m.writable(ctx); err != nil {
+		return err
+	}
+	_, err = m.bucket.Write(ctx, m.bucket.ClusterKey(deletedPrefix+id.String()), m.newMarker(definition.Name), Absent)
+	if errors.Is(err, ErrConflict) {
+		return nil // another broker was first
+	}
+	return err
+}
+
+// purge removes a marked topic's objects, then its definition, then the marker.
+func (m *Manager) purge(ctx context.Context, id kafka.UUID) error {
+	var batch []string
+	var failed error
+	flush := func() {
+		failed, batch = cmp.Or(m.bucket.deleteKeys(ctx, batch), failed), nil // one failure must not block the rest
+	}
+	err := m.bucket.Store.List(ctx, m.bucket.TopicPrefix(id), func(o Object) error {
+		if batch = append(batch, o.Key); len(batch) == MaxDeleteKeys {
+			flush()
+		}
+		return ctx.Err()
+	})
+	if err != nil {
+		return fmt.Errorf("list %s: %w", m.bucket.TopicPrefix(id), err)
+	}
+	if flush(); failed != nil {
+		return failed
+	}
+	for _, prefix := range [...]string{topicsPrefix, deletedPrefix} {
+		if err := m.bucket.deleteKeys(ctx, []string{m.bucket.ClusterKey(prefix + id.String())}); err != nil {
+			return err
+		}
+	}
+	m.o.Logger.Info("deleted the remote objects of a deleted topic", "topicId", id)
+	return nil
+}

@@ -1,0 +1,207 @@
+package tier
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// Verification is the result of checking one partition's objects.
+type Verification struct {
+	// The remote log has the offsets [Start, End) in Objects objects with Bytes bytes of batches.
+	Start   int64 `json:"startOffset"`
+	End     int64 `json:"endOffset"`
+	Objects int   `json:"objects"`
+	Bytes   int64 `json:"bytes"`
+	// Unreferenced counts other objects: uploads in progress, and garbage that the leader deletes later.
+	Unreferenced int `json:"unreferencedObjects"`
+	// Problems describes each missing or corrupt object, and each range of lost records.
+	Problems []string `json:"problems"`
+}
+
+// Verify checks a partition's manifest, and the existence, size and trailer of each object. With data, it also
+// downloads all records and checks their checksums. It writes nothing, and is safe while a leader uploads and deletes.
+// An error means that the check could not be completed. progress is called after each object.
+func (b Bucket) Verify(
+	ctx context.Context, p kafka.TopicIDPartition, data bool, progress func(bytes int64),
+) (Verification, error) {
+	v := Verification{Problems: []string{}}
+	m, _, err := b.Manifest(ctx, p)
+	if errors.Is(err, ErrNotFound) {
+		v.Problems = append(v.Problems, err.Error()+"; a new partition gets it within a few seconds")
+		return v, nil
+	} else if damaged(err) {
+		v.Problems = append(v.Problems, err.Error())
+		return v, nil
+	} else if err != nil {
+		return v, err
+	}
+	// Listed after the manifest was read, so that every object that it references was complete.
+	listed, err := b.list(ctx, p)
+	if err != nil {
+		return v, err
+	}
+	damage, referenced, err := b.findDamage(ctx, p, m, listed, data, progress)
+	if err != nil {
+		return v, err
+	}
+	v.Start, v.End, v.Bytes = m.LogStart, m.End(), m.Size()
+	for _, e := range referenced.entries {
+		if e.Lost() {
+			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election or repair",
+				e.Start, e.End-1))
+		} else {
+			v.Objects++
+		}
+	}
+	for name := range listed {
+		if name != manifestName && !referenced.objects[name] {
+			v.Unreferenced++
+		}
+	}
+	problems, err := b.problemsOf(ctx, p, m, listed, damage)
+	v.Problems = append(v.Problems, problems...)
+	return v, err
+}
+
+// CheckObjects is the part of Verify that needs only a listing and the pages of m. It returns ErrCorrupt if objects are
+// missing or have the wrong size, or if m is an outdated copy.
+func (b Bucket) CheckObjects(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) error {
+	listed, err := b.list(ctx, p)
+	if err != nil {
+		return err
+	}
+	referenced, err := b.contents(ctx, p, m)
+	if err != nil {
+		return err
+	}
+	damage, err := b.stillDamaged(ctx, p, m, m.Damaged)
+	if err != nil {
+		return err
+	}
+	damage = append(damage, referenced.listedDamage(b, p, listed)...)
+	problems, err := b.problemsOf(ctx, p, m, listed, damage)
+	if err != nil || len(problems) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %s", ErrCorrupt, problems[0])
+}
+
+// problemsOf describes the damage of m, and its being outdated, unless a leader has explained them by changing the
+// manifest since it was read.
+func (b Bucket) problemsOf(
+	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, listed listing, damage []Damage,
+) (problems []string, err error) {
+	if len(damage) == 0 && len(m.unreferencedTail(listed)) == 0 {
+		return nil, nil
+	}
+	now, _, err := b.Manifest(ctx, p)
+	if damaged(err) {
+		now = m
+	} else if err != nil {
+		return nil, err
+	}
+	for _, d := range damage {
+		if now.LogStart < d.To && d.From < now.End() {
+			problems = append(problems, d.Error())
+		}
+	}
+	if tail := now.unreferencedTail(listed); len(tail) > 0 {
+		problems = append(problems, fmt.Sprintf("%s is an outdated copy: it ends at offset %d, but %s was uploaded later",
+			b.Key(p, manifestName), now.End(), tail[len(tail)-1].name))
+	}
+	return problems, nil
+}
+
+// continuedBy reports whether an object may have been uploaded after m was written.
+func (m *Manifest) continuedBy(s segmentName) bool {
+	// The objects of a discarded remote log continue beyond the end too, and a released one may be deleted at any time.
+	released := slices.ContainsFunc(m.Pending, func(d Deletion) bool { return d.Object == s.name })
+	if released || len(m.Discarded) > 0 {
+		return false
+	}
+	return s.start >= m.End() && s.uploader >= max(*cmp.Or(m.AgreedEpoch, &m.Owner.LeaderEpoch), m.KeepBelowEpoch)
+}
+
+// unreferencedTail returns the objects that show m to be outdated. One that starts at its end may be an upload that was
+// not committed, but a leader uploads the next one only after a commit.
+func (m *Manifest) unreferencedTail(listed listing) []segmentName {
+	return slices.DeleteFunc(listed.segments(), func(s segmentName) bool { return !m.continuedBy(s) || s.start == m.End() })
+}
+
+// findDamage checks every page and object of m. It downloads the records that m lists as damaged, and with data all.
+func (b Bucket) findDamage(
+	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, listed listing, data bool, progress func(bytes int64),
+) (damage []Damage, referenced contents, err error) {
+	if referenced, err = b.contents(ctx, p, m); err != nil {
+		return nil, referenced, err
+	}
+	damage = referenced.listedDamage(b, p, listed)
+	for _, e := range referenced.entries {
+		sameObject := func(d Damage) bool { return d.Object == e.Object }
+		if e.Lost() || slices.ContainsFunc(damage, sameObject) {
+			continue
+		}
+		var download offsetRange
+		if data || slices.ContainsFunc(m.Damaged, sameObject) {
+			download = e.offsets()
+		}
+		err := b.readEntry(ctx, p, e, download)
+		if found, ok := errors.AsType[*Damage](err); ok {
+			damage = append(damage, *found)
+		} else if err != nil {
+			return nil, referenced, err
+		}
+		progress(e.Size)
+	}
+	slices.SortFunc(damage, func(a, b Damage) int { return cmp.Compare(a.From, b.From) })
+	return damage, referenced, nil
+}
+
+// OpenTransaction is a transaction that has records below an offset, and its marker at or above it.
+type OpenTransaction struct {
+	ProducerID int64 `json:"producerId"`
+	Committed  bool  `json:"committed"`
+}
+
+// OpenTransactions returns the transactions that are open at end, which is a segment boundary in m. A restore that
+// ends there has only a part of their records.
+func (b Bucket) OpenTransactions(
+	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, end int64,
+) (open []OpenTransaction, err error) {
+	if end <= m.LogStart {
+		return nil, nil
+	}
+	s, err := b.stateFrom(ctx, p, m, end)
+	if err != nil {
+		return nil, err
+	}
+	for _, marker := range s.markers() {
+		open = append(open, OpenTransaction{marker.ProducerID, marker.Commit})
+	}
+	return open, nil
+}
+
+// ClusterIDs returns the IDs of clusters that have objects in a store. It lists a limited number of objects, so the
+// result may be incomplete.
+func ClusterIDs(ctx context.Context, store Store) (ids []string, err error) {
+	left, enough := 10_000, errors.New("enough")
+	err = store.List(ctx, "", func(o Object) error {
+		if id, _, ok := strings.Cut(o.Key, "/"); ok && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+		if left--; left == 0 {
+			return enough
+		}
+		return nil
+	})
+	if errors.Is(err, enough) {
+		err = nil
+	}
+	return ids, err
+}

@@ -1,0 +1,201 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/pki"
+	"github.com/stelelog/stele/test/testutil"
+)
+
+// assign moves all partitions of a topic to the given replicas.
+func (c *cluster) assign(topic string, partitions int, replicas string) {
+	var moves []string
+	for p := range partitions {
+		moves = append(moves, fmt.Sprintf(`{"topic":%q,"partition":%d,"replicas":[%s]}`, topic, p, replicas))
+	}
+	c.sh(`echo '{"version":1,"partitions":[` + strings.Join(moves, ",") + `]}' > moves.json
+stele partition reassign plan --reassignment-json-file moves.json --save plan.json
+stele partition reassign execute plan.json`)
+}
+
+func TestOutages(t *testing.T) {
+	c := newCluster(t, 3)
+	c.sh("stele topic create safe --replication-factor 3 --config min.insync.replicas=2")
+	c.sh("stele doctor --can-stop 2 --wait 1m")
+	c.sh("stele topic create single --partitions 3 --replication-factor 1")
+	c.sh("stele topic create strict --replication-factor 3 --config min.insync.replicas=3")
+	c.prints("stele doctor --can-stop 2", "1 partition would have no leader", "strict: partition 0")
+
+	c.must(c.nodes[1].Stop(waitTimeout))
+	c.finds("broker-down leaderless under-min-isr under-replicated", "broker 2 is down", "2 of 3 voters",
+		"1 partition has no leader because broker 2 is down", "single: partition", "strict: partition 0")
+	c.prints("stele doctor --can-stop 3", "the quorum would have no majority", "safe: partition 0")
+	c.prints("stele topic describe --unavailable-partitions", "single  id", "ELR")
+	c.prints("stele topic describe --under-min-isr-partitions -o json | tr -d ' \n'", `"strict"`, `"elr":[2]`)
+	c.prints("stele cluster describe", "without leader: single-")
+	c.prints("stele events --warnings", "partition has no leader; cause: broker 2")
+	c.serves("/metrics", "\nstele_offline_partitions 1\n")
+
+	c.nodes[2].Kill()
+	c.prints("stele doctor | head -3", "[no-controller]", "node 3 at")
+	c.serves("/", `data-check="no-controller"`)
+	c.start(2)
+	c.start(3)
+	c.healthy()
+}
+
+// The first bootstrap server hangs. It would never respond, so a result proves that doctor does not wait for it.
+func TestHungBroker(t *testing.T) {
+	c := newCluster(t, 3, "broker.session.timeout.ms=600000")
+	c.must(c.nodes[0].Cmd.Process.Signal(syscall.SIGSTOP))
+	c.prints("stele doctor", "broker 1 does not respond", "not checked: disks")
+}
+
+func TestLayout(t *testing.T) {
+	c := newCluster(t, 3)
+	c.sh("stele topic create wide --partitions 12 --replication-factor 1")
+	c.assign("wide", 12, "1")
+	c.repairs(c.finds("skew", "broker 1 has 12 replicas"))
+
+	c.sh("echo a | stele produce wide; stele consume wide --group g --from earliest --stop-at-end")
+	c.assign("__consumer_offsets", 2, "1")
+	c.repairs(c.finds("weak-internal-topic", "__consumer_offsets has only 1 replica on 3 brokers"))
+
+	c.retry("stele cluster voters remove 3")
+	c.repairs(c.finds("no-vote", "the controller of node 3 is running, but has no vote"))
+}
+
+func TestUnreachableAddress(t *testing.T) {
+	c := newCluster(t, 3)
+	c.must(c.nodes[2].Stop(waitTimeout))
+	nowhere := harness.FreeAddr(t)
+	c.start(3, "advertised.listeners=PLAINTEXT://"+nowhere)
+	c.nodes = c.nodes[:2] // no bootstrap server can vouch for node 3
+	c.finds("address-unreachable", "broker 3 is running, but cannot be reached at its advertised address "+nowhere)
+}
+
+func TestConditionsOfOneNode(t *testing.T) {
+	store := t.TempDir()
+	c := newCluster(t, 1, "transaction.partition.verification.enable=false", "transaction.max.timeout.ms=1000",
+		"remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+store,
+		"remote.log.manager.task.interval.ms=100", "remote.log.storage.snapshot.interval.ms=200")
+	c.sh("stele topic create orders --config retention.ms=3600000")
+	old := &kgo.Record{Topic: "orders", Timestamp: time.Now().Add(-50 * time.Minute)}
+	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
+	c.retry(`stele group reset-offsets "it's late" --topic orders --to earliest --execute`)
+	c.serves("/metrics", `stele_group_lag_records{group="it's late",topic="orders"} 1`, "stele_group_max_lag_seconds 3")
+	c.repairs(c.finds("retention-risk", "it's late (Empty) is 1 record behind in orders-0"))
+
+	c.sh("stele topic create payments")
+	c.hang("payments")
+	c.repairs(c.finds("hanging-transaction", "payments-0 at offset 0", "producer 987654"))
+
+	// Only the abort marker follows offset 1.
+	c.sh("stele group reset-offsets done --topic payments --to 1 --execute")
+	c.serves("/metrics", `stele_group_lag_records{group="done",topic="payments"} 0`)
+
+	c.sh("stele config set --broker 1 log.dir.reserve.bytes=1000000000000000")
+	c.finds("disk-full", "writes are rejected", "log.dir.reserve.bytes is 1.0 PB")
+	c.sh("stele config set --broker 1 --delete log.dir.reserve.bytes")
+	c.healthy()
+
+	c.eventually(func() error { // the broker may be writing there
+		if err := os.RemoveAll(store); err != nil {
+			return err
+		}
+		return os.WriteFile(store, nil, 0o600)
+	})
+	c.sh("stele topic create cold --config remote.storage.enable=true --config segment.ms=1")
+	c.sh("echo a | stele produce cold; echo b | stele produce cold")
+	c.finds("upload-lag", "requests to the remote store fail", "cold: partition 0")
+}
+
+// hang writes a transactional record that no coordinator knows of.
+func (c *cluster) hang(topic string) {
+	conn, err := wire.Dial(c.t.Context(), (&net.Dialer{}).DialContext, c.nodes[0].client, wire.DialOptions{})
+	c.must(err)
+	defer conn.Close()
+	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 987654}, Transactional: true})
+	c.must(b.Append(time.Now().UnixMilli(), nil, nil, nil))
+	req := kmsg.NewPtrProduceRequest()
+	req.Acks, req.TimeoutMillis, req.TransactionID = -1, 10000, new("gone")
+	req.Topics = []kmsg.ProduceRequestTopic{
+		{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}},
+	}
+	_, err = conn.Request(c.t.Context(), testutil.AtMost(req, 11))
+	c.must(err)
+}
+
+// The certificate belongs to a listener that doctor does not use.
+func TestExpiringCertificate(t *testing.T) {
+	c, ca, file := newCluster(t, 1), pki.NewCA("ca"), filepath.Join(t.TempDir(), "node.pem")
+	template := pki.Template("old", "127.0.0.1")
+	template.NotBefore, template.NotAfter = time.Now().AddDate(-1, 0, 0), time.Now().Add(73*time.Hour)
+	c.must(os.WriteFile(file, ca.Sign(template).PEM(), 0o600))
+	n := c.nodes[0]
+	c.sh("stele topic create wide --partitions 20")
+	c.must(n.Stop(waitTimeout))
+	if lines := n.Lines("no leader"); len(lines) > 1 {
+		t.Errorf("a stop logged %d lines about leaders", len(lines))
+	}
+	c.startWithTLS(1, file)
+	c.finds("certificate-expiring", "CN=old expires in 3d", "listener SSL")
+	c.must(os.WriteFile(file, ca.Issue("old", "127.0.0.1").PEM(), 0o600))
+	c.healthy()
+}
+
+func TestHealthyClusterUnderLoadHasNoFindings(t *testing.T) {
+	c := newCluster(t, 3, "default.replication.factor=3", "min.insync.replicas=2")
+	c.sh("stele topic create orders --partitions 6")
+	ctx, cancel := context.WithCancel(t.Context())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer cancel()
+	producer := c.connect(kgo.TransactionalID("writer"), kgo.DefaultProduceTopic("orders"))
+	load.Go(func() {
+		for pace := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-pace {
+			if producer.BeginTransaction() == nil {
+				producer.ProduceSync(ctx, kgo.StringRecord("v"))
+				_ = producer.EndTransaction(ctx, kgo.TryCommit)
+			}
+		}
+	})
+	c.sh("stele consume orders --group g --from earliest -n 5")
+	c.healthy()
+	for i := range 6 {
+		member := c.connect(kgo.ConsumerGroup("g"), kgo.ConsumeTopics("orders")) // starts a rebalance
+		load.Go(func() {
+			for ctx.Err() == nil {
+				member.PollFetches(ctx)
+			}
+		})
+		c.sh(fmt.Sprintf("stele topic create empty-%d; stele doctor --timeout 1m", i))
+	}
+	c.serves("/", "The cluster is healthy.")
+}
+
+func TestRetentionRiskOfAShareGroup(t *testing.T) {
+	c := newCluster(t, 1, "share.coordinator.state.topic.num.partitions=1")
+	c.sh("stele topic create jobs --config retention.ms=3600000")
+	old := &kgo.Record{Topic: "jobs", Timestamp: time.Now().Add(-50 * time.Minute)}
+	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
+	c.retry("stele group reset-offsets workers --share --topic jobs --to earliest --execute")
+	c.finds("retention-risk", "workers (Empty) is 1 record behind in jobs-0")
+	c.sh("stele consume jobs --share-group workers --count 1")
+	c.healthy()
+}

@@ -1,0 +1,257 @@
+package settings
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/telemetry/profiles"
+	"github.com/stelelog/stele/test/sim/simnet"
+)
+
+// cluster runs real nodes on in-memory disks and an in-memory network. Node 1 is a broker and the only controller;
+// the others are brokers. It must be used inside a synctest bubble.
+type cluster struct {
+	t          *testing.T
+	network    *simnet.Network
+	settings   []string // "name=value" for all nodes, or "ID:name=value" for one
+	nodes      map[int]*testNode
+	dialDelay  map[string]time.Duration // of the nodes' connections, by address
+	skew       atomic.Int64             // nanoseconds added to the nodes' wall clock
+	sharedDisk *vfs.Mem                 // see store
+
+	mu sync.Mutex
+	// trace has one line per log message, file operation, socket option and request between nodes.
+	trace []string
+	// onFile, if set, runs before each file operation.
+	onFile func(vfs.Operation)
+}
+
+type testNode struct {
+	*node.Node
+	disk *vfs.Mem
+	fs   *vfs.Fault
+	host *simnet.Host
+}
+
+// baseSettings shorten delays and reduce background work. A probe may override any of them.
+var baseSettings = []string{
+	"cluster.id=settingssettingssetti1", "http.listen=", "controller.quorum.voters=1@n1:9093",
+	"metadata.log.dir=/meta", "ledger.topic.enable=false", "log.dir.reserve.bytes=0",
+	"offsets.topic.num.partitions=1", "offsets.topic.replication.factor=1", "group.initial.rebalance.delay.ms=0",
+	"transaction.state.log.num.partitions=1",
+	"share.coordinator.state.topic.num.partitions=1", "share.coordinator.state.topic.replication.factor=1",
+	"transaction.state.log.replication.factor=1",
+	"transaction.state.log.min.isr=1", "log.initial.task.delay.ms=0", "log.retention.check.interval.ms=1000",
+	"log.cleaner.backoff.ms=1000",
+}
+
+func newCluster(t *testing.T, settings ...string) *cluster {
+	c := &cluster{t: t, network: simnet.New(1), settings: settings, nodes: map[int]*testNode{}}
+	c.sharedDisk = vfs.NewMem()
+	t.Cleanup(func() {
+		for id := range c.nodes {
+			c.kill(id)
+		}
+	})
+	return c
+}
+
+func (c *cluster) config(id int, extra ...string) (*config.Broker, []config.Warning, error) {
+	set := append(slices.Clone(baseSettings), "listeners=PLAINTEXT://n1:9092,CONTROLLER://n1:9093")
+	if id > 1 {
+		set = append(set, fmt.Sprint("node.id=", id), "process.roles=broker", "listeners=PLAINTEXT://"+address(id))
+	}
+	for _, s := range slices.Concat(c.settings, extra) {
+		if own, ok := strings.CutPrefix(s, fmt.Sprint(id, ":")); ok || s[1] != ':' {
+			set = append(set, own)
+		}
+	}
+	return config.Parse(config.Sources{Set: set, DataDir: "/data", Env: []string{"RACK=east"}})
+}
+
+func address(id int) string { return fmt.Sprintf("n%d:9092", id) }
+
+// start starts a node, on its previous disk if it had one, and waits up to 30 seconds until it is ready.
+func (c *cluster) start(id int) error {
+	conf, _, err := c.config(id)
+	if err != nil {
+		return err
+	}
+	n := &testNode{disk: vfs.NewMem(), host: c.network.Attach(id)}
+	if old := c.nodes[id]; old != nil {
+		n.disk = old.disk
+	}
+	if err := installCredentials(n.disk); err != nil {
+		return err
+	}
+	n.fs = vfs.NewFault(n.disk)
+	n.fs.Watch(func(op vfs.Operation) *vfs.Failure {
+		c.record("n%d %v %s", id, op.Kind, cmp.Or(op.To, op.Name))
+		c.mu.Lock()
+		onFile := c.onFile
+		c.mu.Unlock()
+		if onFile != nil {
+			onFile(op)
+		}
+		return nil
+	})
+	c.nodes[id] = n
+	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
+	defer cancel()
+	n.Node, err = node.Start(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), node.Options{
+		FS: n.fs, Now: c.now, Store: c.store(), Profiles: profiles.Handler(),
+		Listen: func(network, addr string) (net.Listener, error) {
+			l, err := n.host.Listen(network, addr)
+			return tracedListener{l, c}, err
+		},
+		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			c.record("n%d dial %s", id, addr)
+			if delay := c.dialDelay[addr]; delay > 0 {
+				select {
+				case <-time.After(delay):
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+			}
+			conn, err := n.host.Dial(ctx, network, addr)
+			return tracedConn{conn, c, fmt.Sprintf("n%d>%s", id, addr)}, err
+		},
+	})
+	if err != nil {
+		return err
+	}
+	return n.Ready(ctx)
+}
+
+// kill ends a node as SIGKILL does.
+func (c *cluster) kill(id int) {
+	if n := c.nodes[id]; n.Node != nil {
+		n.host.Disconnect(false)
+		n.disk = n.disk.CrashClone(vfs.LoseNothing, 0)
+		n.Kill()
+		n.Node = nil
+	}
+}
+
+func (c *cluster) now() time.Time { return time.Now().Add(time.Duration(c.skew.Load())) }
+
+func (c *cluster) must(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *cluster) record(format string, args ...any) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.trace = append(c.trace, fmt.Sprintf(format, args...))
+}
+
+// Write receives the nodes' log messages.
+func (c *cluster) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("panic")) {
+		c.t.Errorf("%s", line)
+	}
+	c.record("%s", line)
+	return len(line), nil
+}
+
+// count returns the number of trace lines that match pattern.
+func (c *cluster) count(pattern string) (n int) {
+	re := regexp.MustCompile(pattern)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, line := range c.trace {
+		if re.MatchString(line) {
+			n++
+		}
+	}
+	return n
+}
+
+// countDuring returns the number of matching trace lines that are added while f runs and in the seconds after.
+func (c *cluster) countDuring(pattern string, seconds float64, f func()) int {
+	before := c.count(pattern)
+	f()
+	advance(seconds)
+	return c.count(pattern) - before
+}
+
+func (c *cluster) watchFiles(f func(vfs.Operation)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.onFile = f
+}
+
+// sizes returns the sizes of the files with that suffix in a directory of node 1.
+func (c *cluster) sizes(dir, suffix string) (sizes []int64) {
+	entries, _ := c.nodes[1].disk.ReadDir(dir) // a missing directory has no files
+	for _, entry := range entries {
+		if info, err := entry.Info(); err == nil && strings.HasSuffix(entry.Name(), suffix) {
+			sizes = append(sizes, info.Size())
+		}
+	}
+	return sizes
+}
+
+// advance lets virtual time pass.
+func advance(seconds float64) { time.Sleep(time.Duration(seconds * float64(time.Second))) }
+
+// elapsed returns the virtual seconds that f takes.
+func elapsed(f func()) float64 {
+	began := time.Now()
+	f()
+	return time.Since(began).Seconds()
+}
+
+type tracedListener struct {
+	net.Listener
+	c *cluster
+}
+
+func (l tracedListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return tracedConn{conn, l.c, "accepted"}, err
+}
+
+type tracedConn struct {
+	net.Conn
+	c    *cluster
+	name string
+}
+
+func (c tracedConn) SetReadBuffer(n int) error {
+	c.c.record("%s SO_RCVBUF=%d", c.name, n)
+	return nil
+}
+
+func (c tracedConn) SetWriteBuffer(n int) error {
+	c.c.record("%s SO_SNDBUF=%d", c.name, n)
+	return nil
+}
+
+// Write traces the API of each request. Nodes send a request in a single write.
+func (c tracedConn) Write(frame []byte) (int, error) {
+	if c.name != "accepted" && len(frame) >= 6 {
+		c.c.record("%s %s", c.name, kmsg.NameForKey(int16(binary.BigEndian.Uint16(frame[4:]))))
+	}
+	return c.Conn.Write(frame)
+}

@@ -1,0 +1,182 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+const (
+	// tiering uses the root of node 1's disk as the store. Nodes share cluster.store instead if it is set.
+	tiering       = "remote.log.storage.system.enable=true remote.log.storage.url=file:/// "
+	quickRounds   = "remote.log.manager.task.interval.ms=500 "
+	quickTier     = tiering + quickRounds
+	quickDeletion = quickTier + "log.segment.delete.delay.ms=0 "
+	offloading    = quickTier + "log.local.retention.bytes=1 "
+	keptLocal     = quickTier + "log.local.retention.bytes=100000 log.local.retention.ms=3600000 "
+)
+
+var tierProbes = []probe{
+	{"remote.log.storage.system.enable=true", "remote.log.storage.url=file:/// " + quickRounds, 0,
+		func(c *cluster) bool { return c.startWithTopic(1) == nil && uploads(c) }},
+	{"remote.log.storage.url=file:///missing", quickTier, 1, not(uploads)},
+	{"remote.storage.enable=true", quickTier, 1, func(c *cluster) bool {
+		c.alterTopic(smallSegments)
+		c.write(3, sized(100))
+		advance(3)
+		return c.remoteSegments() > 0
+	}},
+	{"remote.log.copy.disable=true", quickTier, 1, not(uploads)},
+	{"remote.log.delete.on.disable=true", quickDeletion + "log.discarded.retention.ms=0", 1, deletesOnDisable},
+	{"log.discarded.retention.ms=0", quickDeletion, 1, deletesDiscarded},
+	{"log.discarded.purge.before.ms=9000000000000", quickDeletion, 1, deletesDiscarded},
+	{"remote.log.leader.wait.ms=-1", quickTier, 1, func(c *cluster) bool {
+		uploads(c)
+		_, err := c.bucket().RaiseIncarnation(c.t.Context()) // the store no longer admits the node
+		c.must(err)
+		c.kill(1)
+		c.must(c.start(1))
+		advance(10)
+		return !c.has(2)
+	}},
+	{"local.retention.bytes=1", quickTier, 1, offloads},
+	{"local.retention.ms=1000", quickTier, 1, offloads},
+	{"remote.copy.lag.ms=60000", keptLocal, 1, not(uploads)},
+	{"remote.copy.lag.bytes=1", keptLocal + "log.remote.copy.lag.ms=60000", 1, uploads},
+	{"remote.log.manager.task.interval.ms=500", tiering, 1, uploads},
+	{"remote.log.manager.copy.max.bytes.per.second=10", quickTier, 1, func(c *cluster) bool {
+		return uploads(c) && c.remoteSegments() == 1
+	}},
+	{"remote.log.manager.fetch.max.bytes.per.second=10", offloading, 1, func(c *cluster) bool {
+		return offloads(c) && !c.has(1)
+	}},
+	{"remote.log.index.file.cache.total.size.bytes=1", offloading, 1, func(c *cluster) bool {
+		return offloads(c) && c.has(1) && len(c.sizes("/data/remote-log-index-cache/chunks", "")) == 1
+	}},
+	{"remote.fetch.max.wait.ms=5000", offloading + slowStore, 1, offloads},
+	{"remote.list.offsets.request.timeout.ms=100", offloading + slowStore, 1, func(c *cluster) bool {
+		uploads(c)
+		req := &kmsg.ListOffsetsRequest{Version: 7, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{
+			Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1}},
+		}}}
+		return errors.Is(c.do(req), kerr.RequestTimedOut)
+	}},
+	{"remote.log.manager.orphan.check.interval.ms=1000", quickTier + "log.segment.delete.delay.ms=0", 1,
+		func(c *cluster) bool {
+			uploads(c)
+			c.must(c.bucket().Store.Put(c.t.Context(), c.bucket().Key(c.partition(), "x.segment"), tier.BodyOf(nil)))
+			advance(3)
+			return c.remoteSegments() == 2
+		}},
+	{"remote.log.storage.incarnation=3", quickTier, 1, func(c *cluster) bool {
+		uploads(c)
+		m, _, err := c.bucket().Manifest(c.t.Context(), c.partition())
+		return err == nil && m.Owner.Incarnation == 3
+	}},
+	{"follower.fetch.last.tiered.offset.enable=true", quickTier + sharedStore, 1, func(c *cluster) bool {
+		c.must(c.start(2))
+		c.must(c.create("u", []int32{2}))
+		c.must(c.alter(kmsg.ConfigResourceTypeTopic, "u", "remote.storage.enable=true", smallSegments))
+		for range 3 {
+			_, err := c.send(address(2), c.produceRequest(message{topic: "u", value: sized(100).value}), time.Minute)
+			c.must(err)
+		}
+		advance(3)
+		c.must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
+			TimeoutMillis: 1000, Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{
+				Topic:      "u",
+				Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{2, 1}}},
+			}},
+		}))
+		advance(5)
+		return len(c.sizes("/data/u-0", ".log")) == 1
+	}},
+}
+
+// These pseudo-settings of a probe select cluster.store.
+const (
+	sharedStore = "test.store=shared"
+	slowStore   = "test.store=slow"
+)
+
+// store returns the store that replaces the configured one, or nil.
+func (c *cluster) store() tier.Store {
+	shared := tier.NewDirectory(c.sharedDisk, "/")
+	for _, setting := range c.settings {
+		switch setting {
+		case sharedStore:
+			return shared
+		case slowStore:
+			return slowReads{shared}
+		}
+	}
+	return nil
+}
+
+type slowReads struct{ tier.Store }
+
+func (s slowReads) GetRange(ctx context.Context, key string, position, length int64) (io.ReadCloser, error) {
+	advance(1)
+	return s.Store.GetRange(ctx, key, position, length)
+}
+
+func (c *cluster) bucket() tier.Bucket {
+	store := c.store()
+	if store == nil {
+		store = tier.NewDirectory(c.nodes[1].disk, "/")
+	}
+	return tier.Bucket{Store: store, ClusterID: c.nodes[1].ClusterID()}
+}
+
+func (c *cluster) partition() kafka.TopicIDPartition {
+	topic, _ := c.nodes[1].Image().Topic("t")
+	return kafka.TopicIDPartition{TopicID: topic.ID}
+}
+
+func (c *cluster) remoteSegments() (n int) {
+	err := c.bucket().Store.List(c.t.Context(), c.bucket().Key(c.partition(), ""), func(o tier.Object) error {
+		if strings.HasSuffix(o.Key, ".segment") {
+			n++
+		}
+		return nil
+	})
+	if err != nil {
+		c.t.Error(err)
+	}
+	return n
+}
+
+// uploads tiers the topic, closes two segments, and reports whether any is uploaded within three seconds.
+func uploads(c *cluster) bool {
+	c.alterTopic("remote.storage.enable=true", smallSegments)
+	advance(0.1)
+	c.write(3, sized(100))
+	advance(3)
+	return c.remoteSegments() > 0
+}
+
+// offloads reports whether the first segment is deleted locally and read from the store.
+func offloads(c *cluster) bool {
+	return uploads(c) && len(c.sizes("/data/t-0", ".log")) < 3 && c.has(0)
+}
+
+func deletesOnDisable(c *cluster) bool {
+	if !uploads(c) || c.alter(kmsg.ConfigResourceTypeTopic, "t", "remote.storage.enable=false") != nil {
+		return false
+	}
+	advance(3)
+	return c.remoteSegments() == 0
+}
+
+func deletesDiscarded(c *cluster) bool {
+	c.alterTopic("remote.log.delete.on.disable=true")
+	return deletesOnDisable(c)
+}
